@@ -100,7 +100,11 @@ def is_host(domain: str) -> bool:
 
 
 def registry_of(text: str) -> str | None:
-    """Return the registry to which nodes send the login for an image; None if `text` is invalid."""
+    """Return the registry to which nodes send an image's login, or None if `text` is invalid.
+
+    `text` is an image reference, such as "registry.example:5000/web:1". The result is
+    "HOST[:PORT]".
+    """
     reference = parse(text)
     if reference is None:
         return None

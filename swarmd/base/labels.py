@@ -21,7 +21,7 @@ DEPENDS_ON_LABEL = "swarmd.depends-on"
 DRAIN_LABEL = "swarmd.drain"  # of a node that is being drained: the deadline
 REBALANCE_LABEL = "swarmd.rebalance"  # of a service: `auto`, or for how long a node must be back
 SCHEDULE_LABEL = "swarmd.schedule"  # a cron expression; see `swarmd.base.schedule`
-# In a request for a job, and never stored: its new spec starts no run.
+# A request sets this label to update a job without starting a run. The label is never stored.
 SKIP_RUN_LABEL = "swarmd.skip-run"
 JOB_SIZE_LABEL = "swarmd.job-size"  # see `swarmd.cluster.model.jobs.store_size`
 # With the value "off" on a volume, a service or the swarm, tasks are not bound to local volumes.

@@ -15,7 +15,7 @@ from tarfile import BLOCKSIZE, TarInfo
 END = bytes(2 * BLOCKSIZE)
 EXTENDED_HEADER_BYTES_MAX = 1 << 20
 PATH_LENGTH_MAX = 4096
-# So many directories and symbolic links are remembered, in about 70 bytes each.
+# The maximum number of directories and symbolic links to remember. Each takes about 70 bytes.
 REMEMBERED_MAX = 4_000_000
 
 _TEXT = ("utf-8", "surrogateescape")
@@ -163,7 +163,7 @@ class TarRewriter:
                 output.append(item)
             if (file := self._file) is not None and not self._parser.data_left:
                 output.append(bytes(-file.size % BLOCKSIZE))
-                # Without the name: of several hard links, any one may come with the data.
+                # The name is left out, because any one of several hard links may carry the data.
                 self._count(file.mode, file.uid, file.gid, file.mtime, file.size, self._crc)
                 self._file, self._crc = None, 0
         return b"".join(output)

@@ -127,8 +127,9 @@ class PlanContext(Struct, frozen=True):
     def contain(self, subject: str, error: Exception) -> str:
         """Report an unexpected `error` in the part of a plan for the object with the id `subject`.
 
-        Returns the text for the status of its tasks; the planner goes on with the other objects.
-        Raises `error` if it is a broken invariant, or if the runner does not contain failures.
+        Returns the error text for the status of the object's tasks, so that the planner can
+        continue with other objects. Raises `error` if it is a broken invariant, or if `on_failure`
+        raises it.
         """
         if isinstance(error, InvariantViolation):
             raise error

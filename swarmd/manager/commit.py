@@ -40,8 +40,8 @@ T = TypeVar("T")
 # Maximum size in bytes of what precedes the actions of an entry: the request's number.
 _ENTRY_FRAME_BYTES = 16
 
-# Maximum seconds to wait for more callers before an entry is begun. Normally an entry's own
-# duration decides; this is the limit on slow disks.
+# Maximum seconds to wait for more callers before an entry is begun. The wait normally depends on
+# how long the last entry took, so this limit matters only on slow disks.
 GATHER_SECONDS_MAX = 0.02
 # Seconds after which no further change is added to a transaction; the others wait for the next
 # entry. Changes that are refused take time, too, but never fill an entry.
@@ -186,10 +186,10 @@ class Committer:
     def _gather(self, loop: asyncio.AbstractEventLoop, since: float, seen: int) -> None:
         """Begin a batch, or first wait for callers that are likely to queue another change soon.
 
-        An entry costs every member far more than one change in it. So a batch waits until as many
-        changes are queued as for the last entry: the callers of that one first get their responses,
-        perhaps through another manager and a client. The wait ends when no change comes for as long
-        as the last entry took. It is never longer than twice that, or `GATHER_SECONDS_MAX`.
+        An entry costs every member far more than one more change in it. So a batch waits until as
+        many changes are queued as the last entry had. Those callers need some time to receive their
+        responses and to write again. The wait ends early if no change arrives for as long as the
+        last entry took. It never exceeds twice that time, or `GATHER_SECONDS_MAX`.
 
         `since`: when the wait began, in monotonic seconds. `seen`: how many changes were queued at
         the previous call.

@@ -1,8 +1,8 @@
 """Finds the containers of tasks that this host ran under an earlier node id, and tells the user.
 
-They are left if a node has lost its state directory, and with it the records of what it made. No
-manager knows them, so a second copy of a database may run on unseen. They are not removed: another
-node may share the engine.
+Such containers remain if a node loses its state directory, which holds the records of its
+containers. No manager knows them, so a second copy of a database could keep running unnoticed. They
+are not removed, because another node may share the engine.
 """
 
 from __future__ import annotations

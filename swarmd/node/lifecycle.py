@@ -1,7 +1,8 @@
-"""When a node runs a manager: a table of states and events. `Membership` carries it out.
+"""The state machine that decides when a node runs a manager. `Membership` executes it.
 
-The certificate decides the role, but a Raft member ends only by its removal, and the two arrive in
-any order (docs/decisions/0036-after-a-removal.md).
+The node's certificate decides its role, but its Raft member stops only when it is removed from the
+Raft group. The new certificate and the removal can arrive in either order. See
+docs/decisions/0036-after-a-removal.md.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ JOIN_BACKOFF = Backoff(base_seconds=2.0, cap_seconds=30.0)
 
 
 class RoleState(Enum):
-    """Where a node stands between the roles. Only a `WORKER` has a worker's certificate."""
+    """A node's role, or its step in a change of role. Only `WORKER` has a worker certificate."""
 
     WORKER = auto()  # no manager runs, and there is no Raft log
     MANAGER = auto()  # the manager starts, joins or serves
@@ -50,14 +51,14 @@ class RoleEvent(Enum):
 
 
 class RoleAction(Enum):
-    """What is done once, at a transition."""
+    """An action that runs once, during a transition."""
 
     REOPEN_SESSION = auto()
     RENEW = auto()  # request a certificate
 
 
 class Facts(NamedTuple):
-    """What else is known at an event. Some rows of the table depend on it."""
+    """The conditions at the time of an event. Some transitions depend on them."""
 
     registered: bool  # the agent has had a session, so the node is of use without its manager
     could_not_join: bool  # that ended the manager's last run
@@ -65,7 +66,7 @@ class Facts(NamedTuple):
 
 
 class Transition(NamedTuple):
-    """The state after an event, and what to do on the way."""
+    """The state after an event, and the actions that the transition runs."""
 
     state: RoleState
     actions: tuple[RoleAction, ...] = ()
@@ -83,13 +84,13 @@ _S, _E, _A = RoleState, RoleEvent, RoleAction
 
 
 def _renew_if_demoted(state: RoleState, *actions: RoleAction) -> Choice:
-    """The member is removed, so a worker's certificate that was turned down is welcome now."""
+    """Renew if a worker certificate was declined earlier, since the member is now removed."""
     renew = Transition(state, (*actions, _A.RENEW))
     return Choice(lambda facts: facts.demoted_early, renew, Transition(state, actions))
 
 
 def _or_give_up(state: RoleState) -> Choice:
-    """A node that could neither join nor register says so to its operator, and tries no more."""
+    """Stop retrying and report the error if the node could neither join nor register."""
     return Choice(
         lambda facts: facts.could_not_join and not facts.registered,
         Transition(_S.FAILED),
@@ -99,7 +100,8 @@ def _or_give_up(state: RoleState) -> Choice:
 
 _AWAIT_ROLE = _renew_if_demoted(_S.AWAITING_ROLE)
 _START_MANAGER = Transition(_S.MANAGER)
-# A manager that can tell of the node's removal or promotion has a leader, which needs no vote.
+# If a manager reports this node's removal or promotion, the cluster has a leader. So this member's
+# vote is no longer needed.
 _WHILE_LEAVING: dict[RoleEvent, Transition | Choice] = {
     _E.MEMBER_KEPT: Transition(_S.MANAGER),
     _E.MEMBER_STOPPED: _AWAIT_ROLE,
@@ -121,7 +123,7 @@ TRANSITIONS: dict[RoleState, dict[RoleEvent, Transition | Choice]] = {
         _E.PROMOTED: _START_MANAGER,
         _E.TIMEOUT: Transition(_S.AWAITING_CERTIFICATE, (_A.RENEW,)),
     },
-    # Still a manager by its certificate, it joins as a new member, as stock nodes do.
+    # The node still has a manager certificate, so it joins as a new member, as in SwarmKit.
     _S.AWAITING_CERTIFICATE: {_E.PROMOTED: _START_MANAGER, _E.TIMEOUT: _or_give_up(_S.MANAGER)},
     _S.FAILED: {},
 }
@@ -131,7 +133,7 @@ VOTING = frozenset({_S.MANAGER, _S.LEAVING, _S.LEAVING_RECONNECTED})
 
 
 def step(state: RoleState, event: RoleEvent, facts: Facts) -> Transition:
-    """Return the transition for `event`. One that the table does not name changes nothing."""
+    """Return the transition for `event`. An event that is not in the table changes nothing."""
     if event is RoleEvent.WORKER_CERTIFICATE:
         return Transition(RoleState.WORKER)
     row = TRANSITIONS[state].get(event, Transition(state))
@@ -141,7 +143,7 @@ def step(state: RoleState, event: RoleEvent, facts: Facts) -> Transition:
 
 
 def timeout_seconds(state: RoleState, failures: int, entropy: Entropy) -> float | None:
-    """Return how long `state` lasts until `TIMEOUT`; None if it has no such row.
+    """Return the seconds until `state` gets a `TIMEOUT` event, or None if it has no timeout.
 
     `failures` counts the joins that have failed in a row.
     """

@@ -140,7 +140,7 @@ class ManagerRunner:
         return sorted(others, key=lambda remote: -weights[remote])
 
     def _create_manager(self) -> Manager:
-        # The only place that loads the manager's services, so that a worker has no memory in them.
+        # Only this import loads the manager's services, so that they use no memory on a worker.
         from swarmd.manager.manager import Manager, ManagerConfig
 
         deps, certificate = self._deps, self._certificate

@@ -1,6 +1,7 @@
 """This node's part in overlay networks: keeps the network service running and informed.
 
-A manager on which no service runs relays the gossip in its place, since port 7946 has one owner.
+If a manager runs no network service, the daemon relays the gossip itself. Only one of the two can
+listen on port 7946.
 """
 
 from __future__ import annotations
@@ -48,12 +49,13 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-# Every reason begins so, by which `swarmctl init` and `join` find it among the warnings.
+# Every reason has this prefix, which `swarmctl init` and `join` look for in the warnings.
 SUBJECT = "overlay networks and published ports"
 TURNED_OFF = f"{SUBJECT} are turned off by swarmd's option "
 NEEDS_IPV4 = f"{SUBJECT} need an IPv4 address to advertise"
 NO_ENGINE = "this node has no container engine: run the check on a node that runs tasks"
-# A service that is away for less than this is restarting, and the node keeps its driver.
+# A service that is unreachable for less than this counts as restarting. Meanwhile the node still
+# reports the overlay driver.
 GRACE_SECONDS = 30.0
 RETRY_SECONDS = 1.0
 STATUS_INTERVAL_SECONDS = 5.0
@@ -65,7 +67,10 @@ NO_IPTABLES = (
 
 
 class NodeNetwork:
-    """Lives as long as the daemon. `run` it during each membership, and call `leave` after one."""
+    """Supervises and configures the network service for the lifetime of the daemon.
+
+    Call `run` while the node is in a swarm, and `leave` after it has left.
+    """
 
     def __init__(
         self,
@@ -255,7 +260,7 @@ class NodeNetwork:
         self._changed.set()
 
     async def run(self, settings: Callable[[], NodeSettings], agent: Agent) -> None:
-        """Supervise the service until cancelled; it goes on afterwards."""
+        """Supervise the service until cancelled. Cancelling does not stop the service."""
         agent.run_in_sessions(partial(follow_services, self._on_services))
         self._settings, self._sent, self._agent = settings, None, agent
         self._failure = "; ".join(requirements.missing_requirements())
@@ -316,7 +321,7 @@ class NodeNetwork:
         self._grace_until = asyncio.get_running_loop().time() + GRACE_SECONDS
 
     def _config(self) -> NodeConfig | None:
-        """Return what the service must know; None until a manager has told all of it."""
+        """Return the service's configuration, or None until a manager has sent all its parts."""
         settings, node = self._settings(), self.node
         known = (settings.advertise_addr, settings.local_addr, node.status.addr)
         advertise = next(filter(None, map(_ipv4, known)), None)
@@ -346,7 +351,7 @@ class NodeNetwork:
         )
 
     def _stock_nodes(self) -> tuple[IPv4Address, ...]:
-        """Return, on a manager, the stock engines: they may have come before our port."""
+        """On a manager, list the Docker Engine nodes. They may have joined before gossip began."""
         nodes = self._store.view().all(api.Node) if self._store is not None else ()
         contacts = contact_addresses(node for node in nodes if not swarmd_version(node))
         return tuple(sorted({ip for contact in contacts if (ip := _ipv4(contact.ip))}))
@@ -386,7 +391,7 @@ class NodeNetwork:
             await self._decided.wait()
 
     async def leave(self) -> None:
-        """Have the service remove all that it made, if it has served a swarm. Only logs errors."""
+        """Ask the service to remove everything it created for a swarm. Errors are only logged."""
         if self.node.id and self._has_engine:
             try:
                 await self.tasks.leave()

@@ -35,7 +35,7 @@ HOSTS_UNCHECKED = (
 
 
 class Allocations(Struct, frozen=True):
-    """What a manager has said last. The fields are those of `NodeConfig`."""
+    """The allocations that a manager last sent. The fields are those of `NodeConfig`."""
 
     services: tuple[NamedService, ...] = ()
     former_services: tuple[NamedService, ...] = ()
@@ -55,7 +55,8 @@ class Allocations(Struct, frozen=True):
 async def follow_services(on_change: Callable[[Allocations], None], client: RpcClient) -> None:
     """Call `on_change` with all allocations after each change, until cancelled.
 
-    A Docker Engine as the manager tells none: then this reports that, and returns.
+    A Docker Engine manager sends no allocations. In that case this function reports their absence
+    and returns.
     """
     while True:
         stream = client.server_stream("ServiceNames/WatchNames", api.WatchNamesRequest())

@@ -1,4 +1,4 @@
-"""This machine as a node: runs the operator's commands, and carries out the table in `swarmstate`.
+"""This machine as a node: runs the operator's commands and the state machine in `swarmstate`.
 
 `init`, `join`, `leave` and `unlock` are commands of an operator; the REST API calls them. At most
 one membership exists at a time, in a child task of `run`.
@@ -121,7 +121,7 @@ class SwarmNode:
 
     @property
     def handshake_error(self) -> str:
-        """Why this node's TLS handshakes with managers fail, or did in its last join; or ""."""
+        """The error of this node's failing TLS handshakes, now or in its last join; or ""."""
         if self.membership is not None:
             return self.membership.host.handshake_error
         return self._join_handshake_error
@@ -318,9 +318,9 @@ class SwarmNode:
     async def move(self, settings: NodeSettings, *, force: bool = False) -> str:
         """Give this manager the address in `settings`; return the one it had before.
 
-        If something prevents that, it raises an error and changes nothing. `force`: change the
-        address even if some nodes cannot be told and lose this manager, or if a sole manager cannot
-        dial it.
+        Raises an error and changes nothing if the move is not possible. With `force`, the address
+        changes even if some nodes would lose contact with this manager, or if a sole manager cannot
+        connect to the new address.
         """
         async with self._command:
             manager, keys = self._own_manager()

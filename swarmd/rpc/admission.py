@@ -1,9 +1,9 @@
-"""Decides when a TLS handshake on port 2377 begins, so that those which begin lead to a session.
+"""Admission control for TLS handshakes on port 2377, so that admitted nodes get a session.
 
 A node gives up if it has no session after five seconds. If thousands of nodes connect at once and
-all are served side by side, each is too late, and all the work is lost. So a new handshake waits
-until the nodes before it are being served, and is refused without any work if that takes long.
-The listener counts the time in the kernel's queue too, where a node may have given up already.
+are served concurrently, all of them time out. So a new handshake waits until the nodes before it
+are being served, and is refused if it waits too long. Time in the kernel's accept queue counts as
+waiting, too.
 
 Only nodes that have shown their certificate make others wait. A handshake that is never finished
 delays nobody beyond the time that its first message takes.
@@ -21,7 +21,7 @@ from swarmd.net.throttle import Throttle
 STARTING_MAX = 4
 # Time after which such a worker no longer counts.
 STARTING_SECONDS = 1.0
-# One handshake begins in this time even so. Otherwise a few bad workers could stop all.
+# At least one handshake begins per interval. Otherwise a few bad workers could block all others.
 PAUSE_SECONDS_MAX = 0.25
 # Admitted handshakes that wait for the throttle. The second half of a handshake waits behind them.
 THROTTLED_MAX = 4

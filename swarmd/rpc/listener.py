@@ -50,8 +50,8 @@ RoleNow: TypeAlias = Callable[[str, str], str]
 # Seconds until a connection is closed whose node has another role now. Until then its calls can get
 # their errors, from which a node learns that it was demoted or removed.
 REGROUP_SECONDS = 1.0
-# The part of the time for a handshake after which it is refused if it has not begun. The client
-# needs the rest of its own time limit, which is as long, for the handshake and its session.
+# A handshake is refused if it is still queued after this fraction of the handshake timeout. The
+# client has the same timeout, and needs the remainder for the handshake and its session.
 QUEUED_PART = 0.6
 # The same, while handshakes are being refused. The queue is then always full, so each handshake
 # would begin at the last moment, and a busy manager would not open the session in time.

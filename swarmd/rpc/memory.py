@@ -23,7 +23,7 @@ CONNECTION_BYTES = 512 << 10
 # A call in gRPC and the task of its handler, as measured with grpcio 1.86.
 CALL_BYTES = 32 << 10
 FRAME_BYTES = 64
-# Such a message never waits for other streams: a terminal's output, a log line, an acknowledgement.
+# A message up to this size, such as terminal output or a log line, never waits for other streams.
 SMALL_MESSAGE_BYTES = 4 << 10
 # What a worker abandons is not freed at once: a cancelled call still waits for the event loop.
 RELEASE_SECONDS = 5.0
@@ -74,7 +74,7 @@ class Account:
 
     @contextmanager
     def holding_response(self, amount: int) -> Iterator[None]:
-        """Do as `holding`, for a response that the worker has not read yet."""
+        """Like `holding`, for a response that the worker has not read yet."""
         self._responses.append(amount)
         try:
             with self.holding(amount):
@@ -84,7 +84,7 @@ class Account:
 
     @contextmanager
     def holding_request(self, amount: int) -> Iterator[None]:
-        """Do as `holding`, for a message of a stream that is not passed on yet."""
+        """Like `holding`, for a streamed request that has not been passed on yet."""
         self._request_bytes += amount
         try:
             with self.holding(amount):
@@ -94,9 +94,10 @@ class Account:
             self._released.set()
 
     async def wait_for_room(self, size: int) -> None:
-        """Let a message of `size` bytes wait while `holding_request` has a sixth of the limit.
+        """Delay a message of `size` bytes while held requests use a sixth of the limit.
 
-        So slow readers of logs slow a worker's streams down, and do not cost it its connection.
+        A client that reads logs slowly then slows down the worker's streams, instead of pushing the
+        worker over its limit.
         """
         while size > SMALL_MESSAGE_BYTES and self._request_bytes > self._bytes_max // 6:
             self._released.clear()
@@ -203,7 +204,7 @@ class FrameMeter:
         self._sent.feed(data, self._on_sent)
 
     def closed(self) -> None:
-        """Give everything back, because the connection has ended. Call this once, and last."""
+        """Release all that was charged. Call this exactly once, when the connection has ended."""
         self._account.closers.discard(self._close)
         self._account.charge(-CONNECTION_BYTES)
         self._account.release_later(sum(stream.charged for stream in self._streams.values()))

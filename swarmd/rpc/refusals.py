@@ -46,7 +46,7 @@ class HandshakeRefusals:
             del self._joiners[next(iter(self._joiners))]
 
     def note_failure(self, host: str, reason: str) -> None:
-        """Count a failed handshake of `host`, unless that is a stranger."""
+        """Count a failed handshake of `host`. Unknown hosts are ignored."""
         now = self._clock.monotonic()
         if now >= self._known_until:
             self._known, self._known_until = self.node_hosts(), now + _NODE_HOSTS_SECONDS

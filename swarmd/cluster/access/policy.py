@@ -1,9 +1,9 @@
-"""What a deployer may store: the rights that a spec needs and that the deployer lacks. Pure.
+"""Decides what a deployer may store. Each check returns all the rights that are missing. No I/O.
 
-The specs are those that go to the manager, with ids in the place of names. An object is in the
-stack that its namespace label names. A new one must also be called `STACK_...`, so that it can take
-neither the name of another's object nor an id. Volumes are no objects of the swarm, so only their
-names tell whose they are. Each check returns all that is lacking.
+The specs are checked as they go to the manager, with ids in place of names. An object belongs to
+the stack that its namespace label names. A new object must also be called `STACK_...`, so that its
+name cannot match an id or another stack's object. Volumes are not swarm objects, so their owner is
+derived from their name alone.
 
 See docs/reference/roles.md.
 """
@@ -40,10 +40,11 @@ Usable: TypeAlias = api.Secret | api.Config | api.Network
 Spec: TypeAlias = api.ServiceSpec | api.NetworkSpec | api.SecretSpec | api.ConfigSpec
 
 ADMIN = "role:admin"
-# The ports from which managers choose for the routing mesh, and hosts for the mode `host`.
+# The range of automatically assigned ports: managers use it for the routing mesh, and hosts use it
+# for ports in `host` mode.
 _MESH_PORTS, _HOST_PORTS = "30000-32767", "32768-60999"
-# Of a service that is checked: characters of its name and host name, and the entries of its lists
-# together. The manager's own limits come only after the check.
+# Limits for a service that is checked: the length of its name and host name, and the total number
+# of entries in its lists. The manager applies its own limits only after this check.
 NAME_LENGTH_MAX, HOSTNAME_LENGTH_MAX, ENTRIES_MAX = 63, 1024, 1000
 # Services, tasks and nodes contain copies of these specs, and each must fit into one log entry.
 # Else the leader's loops, which serve all stacks, cannot write them.
@@ -62,7 +63,7 @@ ALLOWED_LABELS = {
     "volume": re.compile(re.escape(labels.VOLUME_BINDING_LABEL)),
     "payload": re.compile(re.escape(VERSION_OF_LABEL)),
 }
-# What both Docker and Podman give a container, so that adding them after dropping all adds nothing.
+# Docker and Podman both give these capabilities by default, so adding them back is harmless.
 _DEFAULT_CAPABILITIES = re.compile(
     "CHOWN|DAC_OVERRIDE|FOWNER|FSETID|KILL|NET_BIND_SERVICE|SET(FCAP|GID|PCAP|UID)|SYS_CHROOT"
 )
@@ -240,7 +241,7 @@ class _Checker:
             yield Need(ADMIN, "its template is not just up to 256 fields, conditions and look-ups")
 
     def limits(self, spec: Spec, stored: Spec | None) -> Iterator[Need]:
-        """A deployer that is above a limit can still make changes that take no more."""
+        """Check the quotas. A deployer above a limit may make changes that do not raise usage."""
         networks = {id: used for id, used in self._used.items() if isinstance(used, api.Network)}
         wanted = quota.usage(spec, self._view, networks)
         more = wanted if stored is None else wanted - quota.usage(stored, self._view, networks)
@@ -271,12 +272,15 @@ class _Checker:
         return len(taken | new) if new - former - taken else 0
 
     def own_name(self, kind: str, stored: api.Annotations | None) -> Iterator[Need]:
-        """An object that an admin has put into the stack keeps whatever name it has."""
+        """Check an object's name. An object that an admin added to the stack may keep any name."""
         if stored is None or stack_of(stored) != self._stack:
             yield from self.name(kind, self._annotations.name, ADMIN)
 
     def name(self, kind: str, name: str, right: str) -> Iterator[Need]:
-        """`a_b_c` is a name of the stack `a_b` if there is one, and else of the stack `a`."""
+        """Check that a name belongs to this stack.
+
+        `a_b_c` belongs to the stack `a_b` if that exists, and otherwise to the stack `a`.
+        """
         own = self._stack_by_name(name)
         if not own:
             yield Need(right, f"the name of {kind} {name} does not begin with {self._stack}_")
@@ -317,7 +321,7 @@ class _Checker:
                 yield Need(f"service:{name}", f"it depends on the service {name}")
 
     def dns_names(self, spec: api.ServiceSpec) -> Iterator[Need]:
-        """In its own network, a name of the deployer's choice would answer the queries of others.
+        """Check for DNS names that could capture the queries of other owners' services.
 
         The profile does not remove these names, because the stack's other services may need them.
         """
@@ -335,7 +339,7 @@ class _Checker:
 
     @cached_property
     def _others_in(self) -> dict[str, str]:
-        """The name of one service of others in each network, by the network's id."""
+        """Map network ids to the name of one service there that belongs to another owner."""
         return {
             attachment.target: service.spec.annotations.name
             for service in self._view.all(api.Service)
@@ -451,7 +455,7 @@ def _volume_driver(driver: api.Driver) -> Iterator[Need]:
 
 
 def _ports(endpoint: api.EndpointSpec) -> Iterator[Need]:
-    """A published port takes the traffic of whatever else would have it on the hosts."""
+    """Check published ports, which could take traffic away from other programs on the hosts."""
     for port in endpoint.ports:
         if not port.published_port:
             is_host = port.publish_mode == api.PortConfig.PublishMode.HOST

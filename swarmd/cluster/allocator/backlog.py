@@ -1,7 +1,7 @@
 """Limits how many addresses the tasks of a service can hold while they have no node.
 
-Docker Engine managers expect a task to have its addresses before it is scheduled. So further tasks
-stay NEW instead, which a leader of either kind takes up.
+Docker Engine managers expect a task to have its addresses before it is scheduled. So tasks beyond
+the limit stay in the state NEW, from which both swarmd and Docker Engine can continue.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.store import View
 from swarmd.cluster.store.kinds import number
 
-# This many tasks always may, so that a few which wait for their own nodes do not hold up the rest.
+# This many unplaced tasks may always hold addresses, so that a few tasks which wait for particular
+# nodes do not block the others.
 UNPLACED_MIN = 8
-# Beyond that, a service's tasks may hold one address for this many that are free in the network.
+# Beyond that minimum, a service's unplaced tasks may hold one address per this many free ones.
 FREE_PER_UNPLACED = 8
 WAITING = "gets its addresses when the service's pending tasks have found a node"
 
@@ -53,7 +54,7 @@ class Backlog:
         )
 
     def reason(self, task: api.Task) -> str:
-        """Return the error of a task that must wait; "" while the scheduler merely is behind."""
+        """Return the error for a task that must wait, or "" if the scheduler is only lagging."""
         return WAITING if _version(task) in self._stuck else ""
 
 

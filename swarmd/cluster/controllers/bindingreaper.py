@@ -68,7 +68,8 @@ class BindingReaper(Planner):
 def _is_unused(bindings: Bindings, binding: Binding) -> bool:
     """True if a binding has no service, and no node that it names still has the volume.
 
-    The copy on a removed node or a Docker Engine counts until it is released: these report nothing.
+    Removed nodes and Docker Engine nodes do not report their volumes. A copy on such a node is
+    assumed to exist until an operator releases it.
     """
     view, volume = bindings.view, binding.volume
     names = [*binding.scaled_out, *(name for copy in binding.copies for name in copy.services)]

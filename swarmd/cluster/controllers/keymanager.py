@@ -37,7 +37,7 @@ ROTATION_SECONDS = 12 * 3600.0
 # The time that nodes get to apply a step before the next. It is longer than the default heartbeat
 # period, so that the leader learns which Docker Engines have followed.
 STEP_SECONDS = 7.0
-# The same while nodes have yet to register with a new leader.
+# The time between steps while some nodes have not yet registered with a new leader.
 TAKEOVER_STEP_SECONDS = 20.0
 
 _State = api.NodeStatus.State

@@ -1,4 +1,4 @@
-"""Decides from the stored services and tasks what has become of a revision. Start at `judged`."""
+"""Derives a revision's outcome from the stored services and tasks. Start reading at `judged`."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def judged(view: View, revision: Revision, now: float) -> Revision:
 
 
 def closed(revision: Revision) -> Revision:
-    """Return a revision as it stays once a later one has begun."""
+    """Return the final form of a revision, which is stored when a later revision begins."""
     if revision.outcome is not Outcome.DEPLOYING:
         return revision
     return replace(revision, outcome=Outcome.FAILED if revision.reason else Outcome.SUPERSEDED)

@@ -1,4 +1,4 @@
-"""Makes the revisions for one deploy from the stack before it and after its dry run. Pure."""
+"""Builds a deploy's revisions from the stack's state before and after the dry run. No I/O."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from swarmd.cluster.store import View
 
 
 class Recorder:
-    """Notes a stack as it is in `view`, before a deploy. `history` has its revisions in order.
+    """Records a stack's state in `view` before a deploy. `history` has its revisions in order.
 
-    `adopted` has a revision for that state if `history` lacks it, because the stack was deployed
-    by Docker or changed by hand. It is stored first, so that the deploy can be taken back.
+    If the stack was deployed by Docker or changed by hand, `history` has no revision for that
+    state. `adopted` then holds one, which is stored first so that the deploy can be rolled back.
     """
 
     def __init__(self, view: View, stack: str, history: Sequence[Revision], now: float) -> None:

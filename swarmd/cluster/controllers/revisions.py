@@ -21,18 +21,18 @@ from swarmd.cluster.model.revisions import (
 from swarmd.cluster.planning import Change, Delete, Key, Plan, PlanContext, Planner, Update
 from swarmd.cluster.store import Event, View
 
-# A lock ends when its client has not renewed it for so long.
+# A lock expires if its client does not renew it within this time.
 LOCK_SECONDS = 15.0
-# A stack without services keeps its revisions for so long, if something else of it is left.
+# A stack that has no services, but still has other objects, keeps its revisions for this time.
 EMPTY_SECONDS = 600.0
 # How often the tasks of an open revision are looked at: while it deploys, and after a failure.
 DEPLOYING_CHECK_SECONDS, FAILED_CHECK_SECONDS = 0.5, 5.0
 
 
 class RevisionKeeper(Planner):
-    """Plans one stack at a time: a key is its name.
+    """Maintains the revisions of each stack. The key is the stack's name.
 
-    The memo has the uptime since which each wait has lasted, so a new leader begins them again.
+    The memo holds the uptime at which each timeout began, so a new leader restarts the timeouts.
     """
 
     name = "revisions"

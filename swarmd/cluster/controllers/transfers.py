@@ -46,7 +46,7 @@ from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import Event, Transaction, View, edit
 
 INTERRUPTIONS_MAX = 3
-# A transfer that has ended stays for so long, for the client that watches it.
+# A finished transfer is kept for this time, so that its client can read the result.
 KEEP_SECONDS = 600.0
 ERROR_LENGTH_MAX = 1000
 
@@ -214,8 +214,9 @@ class TransferPlanner(Planner):
             if context.now >= (deadline := since + grace + STOP_MARGIN_SECONDS):
                 return ended(TransferEvent.FAILED, f"{slot_name(users[0])} did not stop")
             return Plan(tuple(_stops(view, users, transfer)), wake_at=deadline)
-        # One effect goes from COPYING to DONE, so the later phases are seen only after its loss.
-        # Its copies are not trusted: a Docker Engine may have led, and run tasks, in between.
+        # A single effect runs all phases from COPYING to DONE, so the planner sees a later phase
+        # only if that effect was interrupted. The copies may then be stale, because a Docker Engine
+        # leader may have run tasks in the meantime.
         is_lost = transfer.phase in (Phase.VERIFYING, Phase.BINDING)
         if is_lost or (transfer.phase is Phase.COPYING and users):
             return ended(TransferEvent.INTERRUPTED, "the leader of the swarm has changed")

@@ -11,7 +11,10 @@ from swarmd.base.images import registry_of
 
 
 def login_of(spec: api.ServiceSpec) -> str:
-    """Return the stored value of the header X-Registry-Auth, or ""."""
+    """Return the stored value of the header X-Registry-Auth, or "".
+
+    The Docker Engine API defines the value as a JSON object of credentials, encoded as base64url.
+    """
     return spec.task.container.pull_options.registry_auth
 
 

@@ -47,7 +47,7 @@ ROTATION = ResourceKind(
 
 
 def times_of(keys: Iterable[api.EncryptionKey]) -> KeyTimes:
-    """Return the times that name a set of keys."""
+    """Return the Lamport times that identify a set of keys."""
     return tuple(sorted((key.subsystem, key.lamport_time) for key in keys))
 
 

@@ -1,4 +1,4 @@
-"""The revisions of a stack: what each deploy stored, and which one "back" means. Pure.
+"""The revisions of a stack: what each deploy stored, and which one a rollback restores. No I/O.
 
 Each revision is one `Resource`. See docs/design/releases.md.
 """
@@ -48,9 +48,10 @@ class Use(Struct, frozen=True):
     id: str = ""  # "" until an object that the deploy creates exists
 
     def find(self, named: Lookup) -> Any:
-        """Return the object, or None if it is gone. Another owner's of that name does not count.
+        """Return the object, or None if it is gone or its name now belongs to another owner.
 
-        A network may have been created anew; a secret or config would then have other content.
+        A network that was recreated under the same name is accepted. A recreated secret or config
+        is not, because its content may differ.
         """
         found = named(USABLE[self.kind], self.name)
         if found is None or found.id == self.id:
@@ -69,7 +70,8 @@ class Revision(Struct, frozen=True):
     action: str  # "deploy", "rollback", or "adopt" for a state that no deploy has recorded
     packed_specs: bytes  # see `pack`
     uses: tuple[Use, ...] = ()
-    # The services that it writes or removes, each with the least `last_write` that shows it done.
+    # The services that the deploy writes or removes. Each has the lowest value of `last_write` that
+    # shows that the change was made.
     changed: dict[str, int] = {}
     message: str = ""
     rollback_to: int = 0
@@ -84,7 +86,7 @@ class Revision(Struct, frozen=True):
 
     @property
     def is_good(self) -> bool:
-        """Whether a rollback may choose it by itself."""
+        """Whether a rollback without an explicit target may choose this revision."""
         return self.outcome in (Outcome.SUCCEEDED, Outcome.FOUND)
 
     def specs(self) -> Specs:
@@ -110,7 +112,7 @@ REVISIONS = ResourceKind(
 
 
 def key_prefix(stack: str) -> str:
-    """Return how the keys of a stack's revisions begin: a hash, since stored names ignore case."""
+    """Return the key prefix of a stack's revisions. It is a hash, as stored names ignore case."""
     return hashlib.sha256(stack.encode(errors="replace")).hexdigest()[:32] + "-"
 
 
@@ -132,7 +134,7 @@ def stack_of(stored: api.Service | api.Secret | api.Config | api.Network) -> str
 
 
 def recorded_spec(spec: api.ServiceSpec, get: Lookup) -> api.ServiceSpec:
-    """Return a stored spec as revisions have it: with names for ids, and without credentials."""
+    """Return a spec as a revision stores it: with names in place of ids, and no credentials."""
     spec = deepcopy(spec)
     spec.task.force_update = 0
     if not spec.task.placement.ListFields():
@@ -185,7 +187,8 @@ def is_same_release(spec: api.ServiceSpec, other: api.ServiceSpec | None) -> boo
 def numbers_of(live: Specs, revisions: Sequence[Revision]) -> dict[str, int]:
     """Return the revision that each service is on; 0 for one that was changed by other means.
 
-    A service can be the same in several. If one revision fits all services, all get that one.
+    The result maps service names to revision numbers. A service's spec can be the same in several
+    revisions. If one revision matches all services, they all get its number.
     """
     matching: dict[int, set[str]] = {}
     for revision in reversed(revisions):
@@ -237,7 +240,7 @@ def _runs(specs: Specs, live: Specs) -> bool:
 
 
 def surplus(revisions: Sequence[Revision]) -> list[Revision]:
-    """Return the oldest revisions beyond `REVISIONS_KEPT`, but none that "back" could mean."""
+    """Return the oldest revisions beyond `REVISIONS_KEPT`, except default rollback targets."""
     kept = [revision for revision in revisions if revision.is_good][-2:]
     needed = {revision.number for revision in kept}
     needed.update([revision.rollback_to for revision in revisions if revision.rollback_to][-1:])

@@ -119,7 +119,8 @@ def is_scheduled(spec: api.ServiceSpec) -> bool:
 def is_waiting_job(service: api.Service) -> bool:
     """True for a job that gets tasks only during the runs in its history.
 
-    It has a schedule, or its last update removed one or came from a rollback: those start no run.
+    Such a job has a schedule, or its last update removed the schedule or was a rollback. These
+    updates do not start a run.
     """
     waits = service.update_status.state == _COMPLETED and has_job_mode(service.spec)
     return waits or is_scheduled(service.spec)

@@ -16,7 +16,7 @@ from swarmd.cluster.model.resourcekind import Reader, ResourceKind
 
 # The label of a volume that names the transfer which has created it.
 TRANSFER_LABEL = "swarmd.transfer"
-# The most data in one message, which then stays below 256 KiB.
+# The maximum bytes of data in one message. The whole message then stays below 256 KiB.
 CHUNK_BYTES = 240 << 10
 
 

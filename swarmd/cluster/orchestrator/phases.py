@@ -1,6 +1,6 @@
 """The phases that one slot passes in an update: a table of phases and events.
 
-`rollout.py` carries the table out. For a global service, each node counts as a slot.
+`rollout.py` applies the table. For a global service, each node counts as a slot.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def next_phase(phase: Phase, event: SlotEvent) -> Phase:
 
 
 def event_of(new: api.Task | None, tasks: Sequence[api.Task]) -> SlotEvent | None:
-    """Return what has become of the new task of a slot, or None if it is still on its way.
+    """Return the event for the state of a slot's new task, or None if it is still starting.
 
     `new` is None if the task is not in the store: its creation is refused if the old task has
     changed meanwhile. `tasks` are the slot's live tasks. There are none if its node is unavailable.

@@ -17,10 +17,10 @@ from swarmd.cluster.orchestrator.tasks import created_at
 from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.bindings import Bindings
 
-# While so many tasks of a service have no node, no more are created: if there is no room for these,
-# there is none for others, and each costs memory on every manager.
+# No more tasks are created while this many tasks of a service have no node. Further tasks would
+# find no node either, and each task costs memory on every manager.
 UNASSIGNED_MAX = 10_000
-# Seconds until a service with so many is looked at again.
+# Seconds until a service that has reached `UNASSIGNED_MAX` is planned again.
 RECHECK_SECONDS = 5.0
 
 _State = api.TaskState
@@ -55,7 +55,7 @@ def reconcile(
         kept = live
     else:
         kept = _keep(live, wanted)
-        # Newest first: once that one is to be removed, its slot is free, whatever older tasks say.
+        # The newest task decides: once it is marked for removal, its slot is free.
         surplus = sorted((t for t in tasks if t.slot not in kept), key=created_at, reverse=True)
         changes.desire(surplus, _State.REMOVE)
         if not changes.has_capacity():
@@ -114,8 +114,8 @@ def _free_numbers(live: Mapping[int, object], count: int) -> Iterable[int]:
 def _keep(live: Slots, wanted: int) -> Slots:
     """Choose `wanted` of the live slots to keep, after the service was scaled down.
 
-    Slots that run are kept first, then those that are starting, waiting for a node, or given up.
-    Among equals, the nodes keep about equal numbers.
+    Slots with a running task are kept first. Then come those whose task is starting, is waiting for
+    a node, or is no longer restarted. Ties are broken so that the tasks stay evenly spread.
     """
     best = {slot: min(held, key=_distance) for slot, held in live.items()}
     on_node: Counter[str] = Counter()

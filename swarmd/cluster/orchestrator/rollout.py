@@ -248,8 +248,8 @@ def _may_leave_unplaced(
 ) -> bool:
     """True if the update may continue although its new `task` has no node.
 
-    That needs two things. As many slots have a node as before the update, so the service lacked
-    room anyway. And the new spec is not one that fits nowhere.
+    Two conditions must hold. First, as many slots have a node as before the update, which shows
+    that the service already lacked capacity. Second, the new spec must fit on some node.
     """
     placed = sum(any(map(uses_node, tasks)) for tasks in slots.values())
     if placed < min(rollout.placed_before, len(slots)):
@@ -365,7 +365,8 @@ def observe(changes: ServiceChanges, rollout: Rollout | None) -> Rollout | None:
 def awaits_task(changes: ServiceChanges, rollout: Rollout | None) -> bool:
     """True while an update waits for a new task, and so must see a failure before the restart.
 
-    Docker Engine counts failures and restarts tasks concurrently. This order has the usual result.
+    Docker Engine counts failures and restarts tasks concurrently. Counting first gives the result
+    that Docker Engine usually has.
     """
     if rollout is None:
         return takeover.is_taking_over(changes)
@@ -373,7 +374,7 @@ def awaits_task(changes: ServiceChanges, rollout: Rollout | None) -> bool:
 
 
 def leaves_out(service: api.Service, rollout: Rollout | None, slot: Slot) -> bool:
-    """True if the update to the current spec will not come to `slot`, or not again.
+    """True if the update to the current spec skips `slot`, or is already done with it.
 
     An update lists its slots when it begins, so it leaves out a node that returns later.
     """

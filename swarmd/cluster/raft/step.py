@@ -1,4 +1,4 @@
-"""Gives each message to its function: first the rules about terms, then votes, then the rest."""
+"""Dispatches each Raft message: first the rules about terms, then votes, then the role's handler."""
 
 from __future__ import annotations
 
@@ -37,9 +37,10 @@ def step(raft: Raft, message: raftpb.Message) -> None:
 
 
 def _on_higher_term(raft: Raft, message: raftpb.Message) -> bool:
-    """Take over the higher term of a message, unless it asks for a pre-vote or grants one.
+    """Adopt the higher term of a message, unless it asks for a pre-vote or grants one.
 
-    Returns False if the message is to be ignored: it asks for a vote while a leader is heard.
+    Returns False if the message must be ignored, because it asks for a vote although this member
+    has recently heard from a leader.
     """
     kind = message.type
     if kind in _ASKS_VOTE and message.context != CAMPAIGN_TRANSFER and _in_lease(raft):

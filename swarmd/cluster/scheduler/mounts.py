@@ -45,7 +45,8 @@ def concurrency(spec: api.ServiceSpec) -> int:
 def bound_volumes(service: api.Service, spec: api.TaskSpec, slot: int) -> list[str]:
     """Return the names of the volumes to which a task with `spec` in `slot` of `service` is bound.
 
-    Slot 0 gives only the names without a slot: there, templates get the node's id in its place.
+    For slot 0, names that depend on the slot are left out, because templates then use the node's id
+    in place of the slot.
     """
     if not _may_be_bound(service):
         return []

@@ -23,7 +23,7 @@ KEY = "cluster"
 # Maximum checks of a node for a group of tasks in one plan; the other groups are left for the next
 # plan, so that the manager can do other work meanwhile. Each check takes about 10 microseconds.
 CHECKS_PER_PLAN_MAX = 20_000
-# After this time, another plan completes the reasons that name only some of the nodes.
+# If a task's error explains only some nodes, another plan completes it after this many seconds.
 FULL_REASONS_SECONDS = 0.05
 # After this time, tasks whose planning has raised an exception are tried again without an event.
 RETRY_SECONDS = 30.0
@@ -112,7 +112,7 @@ class Scheduler(Planner):
         failed: list[api.Task] = []
 
         def schedule(tasks: Sequence[api.Task]) -> None:
-            """Do all the work for some tasks of one service. An exception affects only these."""
+            """Schedule some tasks of one service. An exception affects only these tasks."""
             try:
                 with draft.all_or_nothing():
                     if reason := dependencies.reason(tasks[0].service_id):

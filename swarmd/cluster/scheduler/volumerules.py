@@ -98,13 +98,15 @@ def _first_copy(bindings: Bindings, binding: Binding, service: api.Service, slot
     # 3. Its own earlier tasks come before the copies of other services.
     if own and taken:
         return allowed(own) or own
-    # 4. It shares the oldest copy that its constraints allow, unless another may be its own.
+    # 4. The service shares the oldest copy that its constraints allow, unless another copy may be
+    # its own.
     if shareable := allowed(taken):
         may_be_renamed = any(len(bindings.services_of(c)) < len(c.services) for c in copies)
         after_renaming = shareable if may_be_renamed else []
         after_upgrade = allowed(reported) if bindings.predates(service, volume) else []
         return sorted({shareable[0], *after_renaming, *after_upgrade})
-    # 5. If they allow none, it gets a copy of its own, but only beside a service that exists.
+    # 5. If its constraints allow no copy, the service gets a new one, provided that another copy
+    # belongs to a service that still exists.
     if copies and not any(map(bindings.services_of, copies)):
         return taken[:1]
     # 6. Tasks and the nodes' reports say where else the volume exists.
@@ -134,7 +136,11 @@ def nodes_with_port_conflict(bindings: Bindings, service: api.Service, volume: s
 
 
 def task_labels(bindings: Bindings, service: api.Service, task: api.Task) -> dict[str, str]:
-    """Return the labels that tell a node what to check before it starts the assigned `task`."""
+    """Return the labels that tell a node what to check before it starts the assigned `task`.
+
+    The keys are `EXCLUSIVE_VOLUMES_LABEL` and `EXISTING_VOLUMES_LABEL`. Each value lists volume
+    names, which `labelled_volumes` reads.
+    """
     local = [v for v in bindings.volumes_of(task) if not bindings.is_shared(v, task.node_id)]
     may_overlap = service.spec.update.order == api.UpdateConfig.UpdateOrder.START_FIRST
     names = {

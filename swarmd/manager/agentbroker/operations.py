@@ -12,7 +12,7 @@ from swarmd.base.logs import one_line
 from swarmd.manager.outbox import Outbox
 
 ACCEPT_TIMEOUT_SECONDS = 15.0
-# An operation fails if its node neither takes nor sends anything for so long.
+# An operation fails if its node neither reads nor sends anything for this time.
 IDLE_TIMEOUT_SECONDS = 300.0
 ERROR_LENGTH_MAX = 500
 
@@ -36,7 +36,7 @@ class Operation:
         self._error: SwarmError | None = None
 
     def end(self, error: SwarmError | None = None) -> None:
-        """Hang up on the node. The caller gets the output that waits, and then `error`."""
+        """Close the node's streams. The caller receives the buffered output, and then `error`."""
         self._error = self._error or error
         self.input.abandon()
         self.input.finish()

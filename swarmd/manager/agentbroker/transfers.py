@@ -49,7 +49,7 @@ RECONNECT_TIMEOUT_SECONDS = 10.0
 PROGRESS_SECONDS = 2.0
 # A target must have this much more free space than the size of the files.
 SPARE_SHARE, SPARE_BYTES = 0.05, 16 << 20
-# Each takes two of the 250 streams that a worker's connection may have.
+# Each operation uses two of the 250 streams that a worker's connection may have.
 OPERATIONS_PER_NODE_MAX = 16
 
 _Action = api.VolumeOperation.Action
@@ -80,7 +80,7 @@ class VolumeControl:
     async def get_volume_sizes(
         self, request: api.GetVolumeSizesRequest, peer: Peer
     ) -> api.GetVolumeSizesResponse:
-        """Ask all nodes side by side. Clients that wait together share the next result."""
+        """Ask all nodes concurrently. Clients that wait at the same time share one result."""
 
         async def ask(node_id: str) -> None:
             with suppress(SwarmError, TimeoutError):
@@ -102,7 +102,7 @@ class VolumeControl:
     async def export_volume(
         self, request: api.VolumeCopyRequest, peer: Peer
     ) -> AsyncIterator[api.VolumeOutput]:
-        """Stream a volume's `info` and its archive. The stream ends well only if that is whole."""
+        """Stream a volume's `info` and its archive. An incomplete archive ends with an error."""
         operation = api.VolumeOperation(
             action=_Action.READ, node_id=request.node_id, volume=request.volume, stack=request.stack
         )
@@ -175,7 +175,7 @@ class VolumeControl:
         return api.RemoveVolumeCopyResponse()
 
     async def run_phases(self, effect: AskNodes) -> None:
-        """Do a transfer's phase, after COPYING also the next ones, and store how each has ended."""
+        """Run a transfer's phase and store its result. COPYING continues with the later phases."""
         run = _Run(self, effect.transfer, self._uploads.get(effect.transfer.id))
         while True:
             event = await run.do_phase()

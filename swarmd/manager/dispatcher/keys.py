@@ -1,4 +1,4 @@
-"""Leads Docker Engine nodes to the current network keys, one key at a time.
+"""Brings Docker Engine nodes up to date with the network keys, one key at a time.
 
 An engine takes over only one new key of each subsystem per message (libnetwork's
 `handleKeyChange`). If it missed two steps of a rotation and got just the current keys, it would

@@ -19,10 +19,11 @@ from swarmd.cluster.store import Action, Event, View
 log = logging.getLogger(__name__)
 log.addFilter(LogThrottle())
 
-# In all networks of a service together. Further aliases do not resolve on other swarmd nodes.
+# The limit for all networks of a service together. Further aliases do not resolve on other swarmd
+# nodes.
 NAMES_PER_SERVICE_MAX = 256
-# Each node of a network gets the list of all, so the traffic grows with the square of this number.
-# The nodes of a larger network are not listed, and take every host for a node.
+# Each node of a network receives the list of all its nodes, so the traffic grows with the square of
+# this number. A larger network gets no list, and its nodes accept every host as a peer.
 NODES_PER_NETWORK_MAX = 256
 
 _NAME_MAX_LENGTH = 253

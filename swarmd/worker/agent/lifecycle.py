@@ -20,7 +20,7 @@ UNHEALTHY = "dockerexec: unhealthy container"
 DESTROYED = "dockerexec: container destroyed"
 STOPPED = "task: stopped from outside the swarm, as by a restart of its engine or host"
 OUT_OF_MEMORY = "out of memory"
-# Every status is stored by all managers.
+# These texts are limited because every manager stores every status.
 ERROR_MAX_BYTES = 1024
 HEALTH_OUTPUT_MAX_BYTES = 512
 
@@ -87,7 +87,7 @@ def _starting(seen: Container | None) -> Step:
     if seen.health is Health.UNHEALTHY:
         return _unhealthy(S.STARTING, seen)
     if seen.phase is Phase.ENDED:
-        # Never RUNNING, as a stock agent would say first: an update may take that for success.
+        # SwarmKit would report RUNNING first, but an update could mistake that for success.
         end = _running(seen)
         return replace(end, message=end.message or "started")
     if seen.health is Health.PENDING:

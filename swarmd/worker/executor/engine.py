@@ -55,11 +55,10 @@ from swarmd.worker.executor.volumedata import VolumeData
 from swarmd.worker.executor.volumes import check_existing_volumes, create_volumes
 
 T = TypeVar("T")
-# Maximum seconds to wait for an engine's response that a container has stopped. Then it is asked
-# again.
+# Maximum seconds to wait for the engine to stop a container. After that, the request is repeated.
 STOP_SECONDS_MAX = 3600.0
-# An engine finishes a container even if its client has gone. So a cancelled preparation waits
-# this long for it; one that appears later is found by the next sweep.
+# The engine finishes creating a container even if its client has disconnected. So a cancelled
+# preparation waits this long for the container. The next sweep finds one that appears later.
 CREATE_GRACE_SECONDS = 10.0
 # How many past events a Docker Engine keeps.
 EVENTS_KEPT = 256
@@ -83,8 +82,9 @@ class EngineExecutor:
     ) -> None:
         """`node` describes this host: specs may contain templates such as `{{.Node.Hostname}}`.
 
-        `records` is the directory in which the executor notes what it has made. Without
-        `networks` tasks cannot have overlay networks; without `api_sockets` they get the engine's.
+        `records` is the directory in which the executor records what it has created. Without
+        `networks`, tasks cannot use overlay networks. Without `api_sockets`, tasks that mount the
+        API socket get the engine's own socket.
         """
         self._engine = engine
         self._calls = engine.calls
@@ -215,7 +215,10 @@ class EngineExecutor:
             raise
 
     async def start(self, task: api.Task) -> None:
-        """Start the container. Raises `TaskFailed` if its image would get more from the host."""
+        """Start the container.
+
+        Raises `TaskFailed` if its image would give it additional access to the host.
+        """
         if info := await self._container(task):
             with translated("starting container failed: "):
                 dialect = await self._engine.dialect()
@@ -254,7 +257,7 @@ class EngineExecutor:
             return
         try:
             await self._networks.endpoints.drain(task_id)
-            # An id needs no inspection, whose response an image can make too large to read.
+            # Avoid inspecting a known id: an image can make that response too large to read.
             known = {"Id": record.container_id} if record.container_id else None
             if info := known or await self._container_named(task_id, record.name):
                 await self._stop(info)
@@ -401,7 +404,7 @@ class EngineExecutor:
         )
 
     async def _expand(self, work: Callable[[], T]) -> T:
-        """Expand templates in a thread, one task at a time: many costly ones must stall nothing."""
+        """Expand templates in a thread, one task at a time, so that costly ones block nothing."""
         try:
             async with self._templates:
                 return await asyncio.to_thread(work)

@@ -1,7 +1,7 @@
-"""The options of Docker Engine that concern overlay networks, which `GET /info` does not tell.
+"""Reads Docker Engine's options for overlay networks, which `GET /info` does not report.
 
-The engine tells its command line, as every Go program with `expvar` does. That names the
-configuration file, and may have the options itself.
+The engine publishes its command line through Go's `expvar`. The options are either on that command
+line or in the configuration file that it names.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _MTU_RANGE = range(576, 65536)
 
 
 class EngineOptions(Struct, frozen=True):
-    """What the engine was told by its flags and its configuration file."""
+    """The engine's settings, from its flags and its configuration file."""
 
     overlay_mtu: int = 0  # from `default-network-opts`; 0 if that has none
     iptables: bool = True
@@ -72,7 +72,7 @@ class EngineOptionsReader:
         self.options = EngineOptions()
 
     async def refresh(self) -> None:
-        """Bring `options` up to date. An engine that does not respond keeps its command line."""
+        """Update `options`. If the engine does not respond, its last command line is used."""
         with suppress(SwarmError, HTTPError, LookupError, TypeError, TimeoutError):
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 dialect = await self._engine.dialect()

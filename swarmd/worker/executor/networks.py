@@ -176,10 +176,10 @@ def with_networks(
 
 
 def _own_names_first(host: Json, defaults: ResolvConf) -> Json:
-    """Return the fields of the HostConfig with which look-ups pass the engine's resolver by.
+    """Return the fields of the HostConfig that make DNS queries bypass the engine's resolver.
 
-    The engine would answer with a local container of any network, also for a name of the task's
-    own stack. It knows no name in the search domain, which works from the first instruction.
+    The engine would answer with a local container of any network, also for a name of the task's own
+    stack. It knows no name in the search domain, which works from the first instruction.
     `redirect_script` sees that domain, and then leads all other look-ups past the engine, too.
     """
     options = [

@@ -99,7 +99,7 @@ class VolumeArchives:
         return rewriter
 
     async def remove_leftovers(self) -> None:
-        """Remove the containers that a crash has left. They keep their volumes from removal."""
+        """Remove helper containers left by a crash, which block the removal of their volumes."""
         listed = await self._calls().get("/containers/json", all=True, filters={"name": [NAME]})
         for name in (container["Names"][0].lstrip("/") for container in listed or ()):
             if re.fullmatch(rf"{NAME}-\d+", name) and name not in self._in_use:

@@ -65,7 +65,8 @@ class VolumeData:
         try:
             with translated():
                 if action == _Action.LIST:
-                    # A slow measurement goes on without its client, so that the next one has it.
+                    # A slow measurement continues after its client has left, so that the next
+                    # client can use the result.
                     sizes = await uninterrupted(self._list(), MEASURE_SECONDS)
                     yield api.VolumeOutput(info=api.VolumeFacts(sizes=sizes))
                     return
@@ -263,7 +264,7 @@ class VolumeData:
             await self._set_mark(name, is_unfinished=False)
 
     async def _remove(self, name: str, *, with_tasks: bool) -> None:
-        """Remove a volume; `with_tasks`, also the stopped containers of tasks that have had it."""
+        """Remove a volume. With `with_tasks`, also remove stopped task containers that mount it."""
         if await self._find(name) is not None:
             containers = await self._containers(name)
             for listed in containers:

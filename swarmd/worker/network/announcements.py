@@ -1,6 +1,6 @@
 """Tells whether the kernel has announced a change in a network namespace (netlink(7)).
 
-Only the fact is used. What has changed is then read with `ip`, as at any other time.
+The content of an announcement is not used. The caller reads the new state with `ip`.
 """
 
 from __future__ import annotations

@@ -48,13 +48,13 @@ done
 
 
 class FirewalldHelper:
-    """A shell that stays root, because firewalld obeys nobody else. It ends with this process.
+    """A shell that keeps root privileges, which firewalld requires. It ends with this process.
 
     It can only bind one interface to a zone and unbind it, and takes no data from its caller.
     """
 
     def __init__(self, interface: str) -> None:
-        """Create it before root is given up."""
+        """Start the shell. This must happen before the process drops its root privileges."""
         self._process = subprocess.Popen(
             ["/bin/sh", "-fc", _FIREWALLD_SCRIPT, "firewalld-helper", interface],
             stdin=subprocess.PIPE,

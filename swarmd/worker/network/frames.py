@@ -177,10 +177,10 @@ def _ingress_hook(device: str) -> str:
 
 
 def _hairpins(device: str, subnet: Subnet, local_macs: Iterable[str]) -> list[Hairpin]:
-    """Turn frames for `local_macs` around, and a copy of those that may be for anybody.
+    """Redirect frames for `local_macs` back to this host, and mirror those that may be local.
 
-    Those are all whose destination does not begin with 02:42: multicast, and MACs that containers
-    choose themselves. Local MACs are compared by their last four bytes.
+    A frame is mirrored if its destination does not begin with 02:42. That covers multicast, and
+    MACs that containers choose themselves. Local MACs are compared by their last four bytes.
     """
     unusual = [(_LOAD_HALF, 0, 0, 0), (_JUMP_IF_EQUAL, 0, 1, 0x0242), _MISS, _MATCH]
     found = [Hairpin(device, subnet.vni, _MIRROR_PRIORITY, _bytecode(unusual), "mirror")]

@@ -91,7 +91,7 @@ class _NamespaceApplier:
         self._tables.clear()
 
     def forget_device_chains(self) -> None:
-        """A chain on a device may have gone with the device's predecessor."""
+        """Forget the chains on devices, since recreating a device may have deleted its chain."""
         self._tables = {n: t for n, t in self._tables.items() if not n.startswith("netdev ")}
 
     def note(self, program: str, error: KernelError) -> None:

@@ -1,4 +1,4 @@
-"""From this node's tasks and the gossip records to all that the kernel should hold. No I/O."""
+"""Computes the wanted kernel state from this node's tasks and the gossip records. No I/O."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def container_interfaces(layout: Layout, task: TaskConfig) -> tuple[ContainerInt
         ContainerInterface(
             network_id=attachment.network.id,
             parent=layout.parent(attachment.network, subnet),
-            # The tasks of the ingress network have nothing to do with each other.
+            # Tasks must not reach each other through the ingress network.
             macvlan_mode="private" if attachment.network.ingress else "vepa",
             subnet=subnet.cidr,
             gateway=subnet.gateway,
@@ -210,7 +210,7 @@ def _add_subnet(
 
 
 def _add_neighbours(state: KernelState, layout: Layout, overlay: Overlay) -> None:
-    """The router learns no MAC from ARP, so no container can draw another's packets to itself."""
+    """Add static neighbour entries. With ARP, a container could attract another one's packets."""
     network, router = overlay.network, state.router.entries
     tunnels = router if network.ingress else state.host.entries
     hosts: dict[tuple[str, str], str] = {}
@@ -247,5 +247,5 @@ def _add_sysctls(state: KernelState, layout: Layout) -> None:
         if device != layout.uplink:
             # Not the flag `arp off`, which would silence the VXLAN device's ARP proxy too.
             state.host.sysctls[f"ipv4/conf/{device}/arp_ignore"] = "8"
-            # The device has no address, so the host takes nothing from it, even without rules.
+            # The device has no address, so the host accepts no packets from it, even without rules.
             state.host.sysctls[f"ipv4/conf/{device}/rp_filter"] = "1"

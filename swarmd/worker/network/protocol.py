@@ -172,8 +172,9 @@ class NodeConfig(Struct, frozen=True):
     services: tuple[NamedService, ...] = ()
     # As they were before an update or their removal, while tasks of that time may run.
     former_services: tuple[NamedService, ...] = ()
-    # The gossip of a network that is not listed is believed unchecked. With None, the managers have
-    # not responded yet, and the service keeps what it has in this field and the two before it.
+    # Gossip records of a network that is not listed are accepted unchecked. None means that the
+    # managers have not responded yet. The service then keeps its previous values of this field and
+    # of the two fields before it.
     networks: tuple[AllocatedNetwork, ...] | None = ()
 
 

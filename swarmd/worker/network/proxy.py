@@ -135,7 +135,7 @@ class _Connections:
         return False
 
     def _displace(self, port: str, network: str) -> bool:
-        """Take the place of the newest connection of a network that has more of this full port."""
+        """On a full port, evict the newest connection of a network that has more connections."""
         networks = self._ports.get(port, {})
         largest = max(networks.values(), key=len, default={})
         if len(largest) <= len(networks.get(network, ())) + 1:

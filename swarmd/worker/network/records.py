@@ -246,7 +246,7 @@ def _endpoint(raw: networkdb.EndpointRecord, key: str, owner: str) -> EndpointRe
 
 
 def _names(names: Iterable[str]) -> tuple[str, ...]:
-    """Managers do not check aliases. Invalid or too many ones must not cost a task its record."""
+    """Drop invalid and excess aliases, which managers accept but which would break the record."""
     valid = [name for name in names if _NAME.fullmatch(name)]
     sizes = accumulate(len(name) + 3 for name in valid)  # with the field's tag and length
     return tuple(name for name, size in zip(valid, sizes, strict=True) if size <= ALIASES_MAX_BYTES)

@@ -23,7 +23,7 @@ from swarmd.worker.network.objects import NftChain, NftSet, NftTable, Translatio
 from swarmd.worker.network.protocol import NodeConfig, TaskConfig
 from swarmd.worker.network.topology import Overlay
 
-# Leads to the uplink whatever the destination, even if another overlay on this node has it.
+# Packets with this mark go to the uplink, even if their destination is in another local overlay.
 EGRESS_MARK = 1
 # The router's own packets with this mark pass neither conntrack nor NAT.
 UNTRACKED_MARK = 3
@@ -37,8 +37,9 @@ _PROTOCOL_NUMBERS = {"tcp": 6, "udp": 17, "sctp": 132}
 _TRANSPORTS = "meta l4proto { 6, 17, 132 }"
 _CLAMP_MSS = "tcp flags syn / syn,rst tcp option maxseg size set rt mtu"
 _PORT = "inet_proto . inet_service"
-# A container may have this share of the router's conntrack table. The kernel walks a list to count,
-# so a container's flows are spread over many lists. Shorter ones would fill up too unevenly.
+# A container may use this share of the router's conntrack table. The kernel counts flows by walking
+# a list, so each container's flows are spread over many lists. Even shorter lists would fill too
+# unevenly.
 _FLOWS_SHARE, _FLOWS_PER_LIST = 1 / 4, 128
 # Managers allocate VXLAN ids from here on. Lower ones usually belong to the host's own tunnels.
 _FIRST_ALLOCATED_VNI = 4096
@@ -117,7 +118,7 @@ class RouterRules:
     def add_ports(
         self, ports: Mapping[HostPort, Sequence[Target]], router_ports: Mapping[HostPort, Target]
     ) -> None:
-        """Balance what the host passes in. A port without targets refuses connections."""
+        """Balance traffic to published ports. A port without targets refuses connections."""
         for port, (router, own) in router_ports.items():
             if not (targets := ports[port]):
                 continue
@@ -162,9 +163,10 @@ class RouterRules:
 
 
 def _round_robin(actions: Sequence[str]) -> NftChain:
-    """Of n rules the first takes every n-th connection, the next every (n-1)-th of the rest.
+    """Balance connections over n targets, with one rule for each target.
 
-    A map would need an anonymous set per chain, and thousands of those make every change slow.
+    The first rule takes every n-th connection, the second every (n-1)-th of the rest, and so on. A
+    map would need an anonymous set per chain, and thousands of those make every change slow.
     """
     return NftChain(
         tuple(
@@ -175,7 +177,7 @@ def _round_robin(actions: Sequence[str]) -> NftChain:
 
 
 def _flow_limit(conntrack_max: int) -> dict[str, NftChain]:
-    """Return the chain `limit-flows`, which drops a new flow of a container that has its share."""
+    """Return the chain `limit-flows`, which drops new flows of a container at its limit."""
     lists = max(1, int(conntrack_max * _FLOWS_SHARE / _FLOWS_PER_LIST))
     return {
         "limit-flows": _chain(
@@ -199,10 +201,11 @@ def _resolver_marking(overlays: Sequence[Overlay], mark: int) -> dict[str, NftCh
 
 
 def _hop_compensation() -> dict[str, NftChain]:
-    """Return the chain `raise-ttl`, which adds the one that forwarding takes.
+    """Return the chain `raise-ttl`, which undoes the router's decrement of the TTL.
 
-    Docker has only the host between a container and the outside, and a cloud's metadata service
-    counts on that. nftables cannot add, so there is a rule for each value, in groups of 16.
+    With Docker Engine, the host is the only hop between a container and the outside, and cloud
+    metadata services rely on that. nftables cannot add numbers, so there is a rule for each value,
+    in groups of 16.
     """
     groups = {first: f"raise-ttl-from-{first}" for first in range(0, 256, 16)}
     chains = {
@@ -280,7 +283,7 @@ def _reply_routing(
 
 
 def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftChain]:
-    """Choose a backend; hide the source wherever the reply would not come back through us."""
+    """Choose a backend, and masquerade wherever the reply would otherwise bypass this router."""
     mesh = _mesh_devices(overlays)
     sources, mesh_sources = {}, {}
     for overlay in overlays:
@@ -341,8 +344,9 @@ def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> d
     forward = _chain(
         # The route is chosen, and the tunnel's own route in the host must not see the mark.
         "meta mark set 0",
-        # A container could wrap a frame for any network in VXLAN itself, and send it to a node:
-        # also as a reply, since masquerading lets a container there send from that port.
+        # A container could build its own VXLAN packet for any network and send it to a node.
+        # Replies are no exception, because masquerading lets a container on that node send from the
+        # VXLAN port.
         f"oifname {_UPLINK} udp dport {node.vxlan_port} reject",
         _CLAMP_MSS,
         # For traceroute, too, the host is the gateway.
@@ -521,7 +525,7 @@ def _chain(*rules: str, hook: str = "") -> NftChain:
 
 
 def _with(rule: str, *contents: Collection[str]) -> str:
-    """Fill each {} with a literal set or map. There are no empty ones: the rule is left out."""
+    """Fill each {} with a literal set or map. Omit the rule if one is empty: nft forbids that."""
     return rule.format(*map(_literal, contents)) if all(contents) else ""
 
 

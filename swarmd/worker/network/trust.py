@@ -33,7 +33,7 @@ class Allocation(Struct, frozen=True):
 
 
 class Verdict(Struct, frozen=True):
-    """The records that are believed, and the names of plain containers that are not."""
+    """The accepted records, and the rejected names of standalone containers."""
 
     records: NetworkRecords
     ignored_names: tuple[str, ...] = ()
@@ -177,7 +177,7 @@ def _is_hostname(name: str, template: str, taken: Collection[str]) -> bool:
 
 
 def _is_free(name: str, taken: Collection[str]) -> bool:
-    """Whether `name` hides neither a name outside the swarm nor one of the services' `taken`."""
+    """Whether `name` shadows neither an external name nor a service's name in `taken`."""
     name = _canonical(name)
     return name not in taken and _INSIDE_NAME.fullmatch(name) is not None
 
