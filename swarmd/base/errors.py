@@ -13,8 +13,8 @@
     ├── Unavailable            try again, perhaps on another manager
     ├── DeadlineExceeded       the time limit was reached
     ├── OutOfRange             outside the range that is kept
-    ├── Conflict               stale object version (code UNKNOWN, as stock managers answer)
-    └── NotLeader              leadership is missing or was lost (code UNKNOWN, as stock)
+    ├── Conflict               stale object version (code UNKNOWN, as SwarmKit managers answer)
+    └── NotLeader              leadership is missing or was lost (code UNKNOWN, as in SwarmKit)
     InvariantViolation         a bug; ends the process, never sent to a client
 
 Each interface translates errors in one place: `swarmd.rpc` to a gRPC status,

@@ -1,7 +1,8 @@
 """Settings of services that Docker's objects have no field for, and the labels that hold them.
 
-Stock managers keep labels unchanged. Dependencies are a label of the service, so that changing them
-replaces no task. Privileges are labels of the container spec, so that each task carries its own.
+SwarmKit managers keep labels unchanged. Dependencies are a label of the service, so that changing
+them replaces no task. Privileges are labels of the container spec, so that each task carries its
+own.
 Clients and the daemon both use this module, which therefore imports nothing of the daemon.
 """
 
@@ -256,7 +257,7 @@ def permissions_for(privileges: Mapping[str, Any]) -> list[str]:
 
 
 def allow_constraint(name: str) -> str:
-    """Return the placement constraint for nodes that allow a privilege. Stock leaders obey it."""
+    """Return the constraint for nodes that allow a privilege. Docker Engine leaders obey it."""
     return f"engine.labels.{ALLOW_LABEL_PREFIX}{name}==true"
 
 

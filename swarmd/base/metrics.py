@@ -1,7 +1,7 @@
 """Counters and gauges in prometheus-client's registry. Modules declare theirs when imported.
 
-Names begin with `swarmd_`. Metrics that stock engines have too keep the stock name, for example
-`swarm_raft_transaction_latency_seconds`, so that existing dashboards work.
+Names begin with `swarmd_`. Metrics that Docker Engines have too keep Docker Engine's name, for
+example `swarm_raft_transaction_latency_seconds`, so that existing dashboards work.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def histogram(name: str, text: str, *labels: str) -> Histogram:
 
 
 def stock_histogram(name: str, text: str) -> Histogram:
-    """Declare a histogram of times in seconds that stock engines have too, under the same name."""
+    """Declare a histogram of times in seconds that Docker Engines have too, under the same name."""
     return Histogram(name, text, registry=registry, buckets=_STOCK_BUCKETS)
 
 

@@ -2,8 +2,8 @@
 
 SwarmKit does not check the encoding of a `string`. Python's decoder refuses the whole message for
 one wrong byte in a label or an error text. Then a node with such a label could not register, and a
-member that cannot read a log entry would differ from the stock members, which apply it. Here those
-bytes become U+FFFD, which is also what the stock REST API shows for them.
+member that cannot read a log entry would differ from the SwarmKit members, which apply it. Here
+those bytes become U+FFFD, which is also what Docker Engine's REST API shows for them.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
 # The first second of the year 1 and the last of the year 9999. Other times cannot be written as a
-# date, and stock nodes refuse them in a Timestamp.
+# date, and Docker Engine nodes refuse them in a Timestamp.
 SECONDS_MIN, SECONDS_MAX = -62_135_596_800, 253_402_300_799
 
 

@@ -54,7 +54,7 @@ class SavedCluster(Struct, frozen=True):
 
 
 def new_name(entropy: Entropy) -> str:
-    """Return a name for a node, in the form that stock engines use: 12 hex digits."""
+    """Return a name for a node, in the form that Docker Engines use: 12 hex digits."""
     return entropy.token(_NAME_BYTES).hex()
 
 
@@ -158,7 +158,7 @@ class GossipCluster:
         """Handle the message of a TCP connection, and return the encoded response, if any.
 
         Before it, send what `take` returns: that announces a new node to the other members. From
-        the response the new node learns of them, and sends them requests. Stock engines drop the
+        the response the new node learns of them, and sends them requests. Docker Engines drop the
         request of a node that they do not know, and its tasks wait 30 s. Raises `BadMessage`.
         """
         match message:
@@ -186,7 +186,7 @@ class GossipCluster:
             case PushPull():
                 new = self._merge(now, message)
                 if self.networkdb.networks:
-                    # A stock manager only gossips our join, and our bulk syncs would come first.
+                    # A Docker Engine only gossips our join, and our bulk syncs would come first.
                     self._announce([self.members.own], new[: limits.DIRECT_MEMBERS_MAX])
             case _:
                 pass
@@ -224,7 +224,7 @@ class GossipCluster:
         own = self.members.own
         self.members.leaving = True
         members = pick(self._entropy, self.members.others(), limits.DIRECT_MEMBERS_MAX)
-        # Apart: from one packet a stock engine takes `Dead` first, and then ignores the event.
+        # Apart: from one packet a Docker Engine takes `Dead` first, and then ignores the event.
         event = User(self.networkdb.leave_event())
         for message in (event, Dead(own.incarnation, own.name, own.name)):
             for member in members:

@@ -20,7 +20,7 @@ SUBSYSTEM = "networking:gossip"
 _NONCE, _TAG = 12, 16
 # Bytes that encryption adds: version, nonce, tag.
 OVERHEAD = 1 + _NONCE + _TAG
-# Maximum keys kept; the oldest ones beyond it are dropped. Stock managers create three.
+# Maximum keys kept; the oldest ones beyond it are dropped. SwarmKit managers create three.
 KEYS_MAX = 8
 
 

@@ -5,7 +5,7 @@ Sizes and lengths are chosen so that no message blocks the event loop for long.
 
 from __future__ import annotations
 
-# The gossip port; it cannot be changed in stock engines.
+# The gossip port; it cannot be changed in Docker Engine.
 PORT = 7946
 
 # Sizes
@@ -21,16 +21,17 @@ STREAM_MAX_BYTES = 8 << 20
 # Maximum messages in one packet. A packet with more is dropped; each may need a response.
 PACKET_MESSAGES_MAX = 255
 # Maximum levels of compound, compressed and checksummed messages inside each other. Deeper ones are
-# dropped; stock engines use three.
+# dropped; Docker Engines use three.
 NESTING_MAX = 5
-# Maximum fields in one message. Beyond it the message is dropped; stock messages have up to eight.
+# Maximum fields in one message. Beyond it the message is dropped; Docker Engine messages have up to
+# eight.
 FIELDS_MAX = 32
-# Maximum bytes of a node's name. Messages with a longer one are dropped. Stock names have 12.
+# Maximum bytes of a node's name. Messages with a longer one are dropped. Docker Engine's have 12.
 NAME_MAX_BYTES = 128
-# Maximum bytes of a node's extra data (`Meta`). Messages with more are dropped. Stock nodes have
-# none.
+# Maximum bytes of a node's extra data (`Meta`). Messages with more are dropped. Docker Engine nodes
+# have none.
 META_MAX_BYTES = 512
-# Maximum bytes of a network's id. Events with a longer one are ignored. Stock ids have 25.
+# Maximum bytes of a network's id. Events with a longer one are ignored. SwarmKit's ids have 25.
 NETWORK_ID_MAX_BYTES = 64
 
 # Tables and queues
@@ -72,7 +73,7 @@ CORRECTIONS_MAX = 200
 # Maximum bulk syncs that this node waits for at the same time.
 SYNCS_MAX = 3
 
-# Times of stock engines, in seconds
+# Times of Docker Engines, in seconds
 
 PROBE_SECONDS = 1.0  # between the probes of two members
 ACK_SECONDS = (

@@ -1,4 +1,4 @@
-"""Decoder for the LZW format in which stock engines compress gossip (Go's `compress/lzw`).
+"""Decoder for the LZW format in which Docker Engines compress gossip (Go's `compress/lzw`).
 
 The lowest bits come first, literals have 8 bits, codes 9 to 12. There is no encoder, because other
 nodes also accept uncompressed messages.

@@ -331,7 +331,7 @@ class NetworkDB:
         if leaving:
             self._tables.drop_owner(network, node)
         elif not was_attached and network in self._joined:
-            # The node that joins asks first. A request that crosses one of a stock engine (up to
+            # The node that joins asks first. A request that crosses one of a Docker Engine (up to
             # 29.5) makes that engine wait for 30 s, so this one follows only if none has come.
             self._syncs.add(node, [network], now + limits.SYNC_DELAY_SECONDS)
         return True
@@ -397,7 +397,7 @@ class NetworkDB:
     def _receive_bulk_sync(self, now: float, message: pb.BulkSyncMessage) -> None:
         self._table_clock.witness(message.l_time)
         if message.unsolicited and message.node_name != self._name:
-            # A stock engine's request arrives before the event that it has joined. That event must
+            # A Docker Engine's request arrives before the event that it has joined. That event must
             # not cause a request of ours, which could cross the engine's for its next network.
             for network in message.networks:
                 if network in self._joined:
@@ -415,7 +415,7 @@ class NetworkDB:
             if network in self._joined:
                 self._joined[network].is_synced = True
         if message.unsolicited:
-            # Even with nothing to tell: without a response a stock engine waits for 30 s.
+            # Even with nothing to tell: without a response a Docker Engine waits for 30 s.
             self.bulk_syncs += 1
             self._send_bulk_sync(now, sender, networks, is_request=False)
 

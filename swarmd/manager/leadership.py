@@ -116,7 +116,7 @@ class RaftLeadership:
     async def leader_without(self, service: str) -> str:
         """Return the leader's node id if its Health service does not know `service`; else "".
 
-        Stock managers do not know the names that only swarmd has. Raises `SwarmError` when the
+        SwarmKit managers do not know the names that only swarmd has. Raises `SwarmError` when the
         leader cannot be asked.
         """
         leader = self._raft.leader()

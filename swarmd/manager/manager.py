@@ -479,7 +479,7 @@ class Manager:
     async def hand_over(self) -> None:
         """Before an orderly stop, hand leadership over, so that no election timeout has to pass.
 
-        This takes a few seconds at most; a failure is only logged. Stock managers can take over,
+        This takes a few seconds at most; a failure is only logged. SwarmKit managers can take over,
         too.
         """
         others = [m for m in self.raft.members() if m.raft_id != self.raft.id and m.reachable]

@@ -99,7 +99,7 @@ class ManagerGossip:
     async def _probe_others(self) -> None:
         """While this manager has no gossip, test whether other managers respond on the gossip port.
 
-        Our own address is tested, too: the port may belong to a stock engine on this host.
+        Our own address is tested, too: the port may belong to a Docker Engine on this host.
         """
         while True:
             pause = RETRY_SECONDS
@@ -218,8 +218,8 @@ def _uses_overlay(view: View) -> bool:
 def contact_addresses(nodes: Iterable[api.Node]) -> list[Address]:
     """Return the gossip addresses of those `nodes` that a manager contacts of its own accord.
 
-    A stock node that found the manager's port closed would try again only after a minute. Nodes in
-    state unknown count, because a new leader marks them all so.
+    A Docker Engine node that found the manager's port closed would try again only after a minute.
+    Nodes in state unknown count, because a new leader marks them all so.
     """
     up = (node for node in nodes if node.status.state != api.NodeStatus.State.DOWN)
     found = (_reachable(join(node.status.addr, 0)) for node in up)

@@ -157,7 +157,7 @@ class IdentityClient:
         return root_pem
 
     async def is_led_by_swarmd(self, root_pem: bytes) -> bool:
-        """Ask a manager whether swarmd leads; False for a stock leader. Raises `SwarmError`."""
+        """Ask a manager whether swarmd leads; False for Docker Engine. Raises `SwarmError`."""
 
         async def ask(_: int) -> bool:
             request = api.NodeCertificateStatusRequest(node_id=PROBE_NODE_ID)

@@ -222,7 +222,7 @@ class NodeNetwork:
     async def describe(self, description: api.NodeDescription) -> None:
         """Add the driver `overlay` and the used subnets to a node's description, or why not.
 
-        Schedulers, stock ones too, place a task only on nodes with the drivers of its networks.
+        Schedulers, SwarmKit ones too, place a task only on nodes with the drivers of its networks.
         """
         engine = description.engine
         present = bool(engine.engine_version or engine.plugins)

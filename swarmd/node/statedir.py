@@ -1,4 +1,4 @@
-"""The node's state on disk, with the same layout as a stock engine's `swarm/` directory.
+"""The node's state on disk, with the same layout as a Docker Engine's `swarm/` directory.
 
     certificates/swarm-root-ca.crt   0644   trusted roots
     certificates/swarm-node.crt      0644   certificate chain of this node
@@ -42,7 +42,7 @@ class StateError(SwarmError):
 
 
 class NodeSettings(Struct, frozen=True):
-    """The settings this node was started with; in `docker-state.json` under the stock names."""
+    """This node's start settings, stored in `docker-state.json` under Docker Engine's names."""
 
     local_addr: str = ""
     remote_addr: str = ""
@@ -63,7 +63,7 @@ class NodeSettings(Struct, frozen=True):
         return self.join_in_progress and not self.remote_addr
 
     def to_json(self) -> bytes:
-        """Return the content of `docker-state.json`, byte for byte as a stock engine writes it."""
+        """Return the content of `docker-state.json`, byte for byte as a Docker Engine writes it."""
         named = {_stock_name(name): value for name, value in asdict(self).items()}
         return json.dumps(named, separators=(",", ":"), ensure_ascii=False).encode()
 
@@ -177,7 +177,7 @@ class StateDir:
         self._save_raft_ids([*former, 0])
 
     def save_raft_id(self, raft_id: int) -> None:
-        """Store the raft id of the log. Stock engines have no such file.
+        """Store the raft id of the log. Docker Engines have no such file.
 
         The id stays there when the log is deleted. It must not be used again, because the votes and
         acknowledgements given under it are lost with the log.
@@ -254,7 +254,7 @@ class StateDir:
 
 
 def remotes_to_json(remotes: Sequence[Remote]) -> bytes:
-    """Encode `state.json` as a stock engine writes it, sorted."""
+    """Encode `state.json` as a Docker Engine writes it, sorted."""
     entries = [{"node_id": remote.node_id, "addr": remote.addr} for remote in sorted(remotes)]
     return json.dumps(entries, separators=(",", ":"), ensure_ascii=False).encode()
 

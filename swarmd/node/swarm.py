@@ -410,7 +410,7 @@ class SwarmNode:
             and not await client.is_led_by_swarmd(root_pem)
         )
         if self.joined_drained:
-            # Only this keeps a stock scheduler from assigning tasks that the node must reject.
+            # Only this keeps a SwarmKit scheduler from assigning tasks that the node must reject.
             availability = api.NodeSpec.Availability.DRAIN
             log.warning("no container engine, and a Docker Engine leads: joining as drained")
         granted = await client.obtain(root_pem, Request(options.token, availability))
@@ -612,7 +612,7 @@ def write_joined(
 def describe_failure(error: BaseException, listen_addr: str) -> str:
     """Return why this node could not take part in a swarm, as /info and an operator see it.
 
-    For a port that cannot be opened it is the stock text.
+    For a port that cannot be opened it is Docker Engine's text.
     """
     reasons = {
         errno.EADDRINUSE: "address already in use",

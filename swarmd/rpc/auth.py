@@ -1,8 +1,8 @@
-"""Decides whether a caller may call a method, in the order and with the texts of stock managers.
+"""Decides whether a caller may call a method, in the order and with the texts of SwarmKit managers.
 
 A call that no manager has forwarded is checked in this order: the role in the certificate, the list
-of removed nodes, the cluster id. Operators of stock clusters know the texts and search for them.
-Stock managers stop there, so the certificate of a demoted manager keeps its rights until it
+of removed nodes, the cluster id. Operators of SwarmKit clusters know the texts and search for them.
+SwarmKit managers stop there, so the certificate of a demoted manager keeps its rights until it
 expires. Here the stored role of the node is checked last: a certificate gives no more rights than
 the node has now (decision 0025).
 
@@ -21,10 +21,10 @@ from swarmd.rpc.peer import Authorizer, Peer
 
 _DENIED = "Permission denied: "
 REMOVED = "was removed from swarm"
-"""In the rejection of a removed node, also by stock managers."""
+"""In the rejection of a removed node, also by SwarmKit managers."""
 BAD_FORWARDER = "unauthorized forwarder role"
-"""In the rejection of a manager that forwards a call, also by stock managers."""
-# A stock engine that cannot open its first session retries without end, and `docker swarm join`
+"""In the rejection of a manager that forwards a call, also by SwarmKit managers."""
+# A Docker Engine that cannot open its first session retries without end, and `docker swarm join`
 # ends with a timeout. It gives up, and shows the error, only if the text contains these words.
 GIVE_UP = (
     ' (sent as "connection error: transport: authentication handshake failed: x509:", '
@@ -45,7 +45,7 @@ def authorize(
     `subject` is from the client certificate of the connection, None without one. `claims` is what a
     forwarded call says about its original caller, None for other calls. Methods that are open to
     everybody never refuse: a caller that proves nothing becomes a `Peer` without id and roles. So a
-    removed node can come back with a token, as with stock managers.
+    removed node can come back with a token, as with SwarmKit managers.
     """
     if method.insecure and subject is None:
         return Peer(remote_addr=remote_addr)
@@ -136,7 +136,7 @@ class _RoleCheck:
         if subject is None:
             raise PermissionDenied("no client certificates in request")
         if subject.not_after < self._now:
-            # The certificate has expired since the handshake. This is the stock text for a chain
+            # The certificate has expired since the handshake. This is SwarmKit's text for a chain
             # that cannot be verified.
             raise PermissionDenied("no verified chains for remote certificate")
         if set(roles).isdisjoint(subject.roles):
@@ -163,7 +163,7 @@ class _RoleCheck:
 
 
 def _wrapped(what: str, inner: PermissionDenied) -> PermissionDenied:
-    """Return a rejection whose text is `what` and then `inner`, formatted as by stock managers."""
+    """Return a rejection whose text is `what` and then `inner`, formatted as in SwarmKit."""
     return PermissionDenied(
         f"{_DENIED}{what}: rpc error: code = PermissionDenied desc = {inner.message}"
     )

@@ -232,7 +232,8 @@ def _options(limits: RoleLimits, preface_seconds: float) -> list[tuple[str, int]
         ("grpc.absolute_max_metadata_size", limits.metadata_bytes_max),
         ("grpc.server.max_pending_requests", limits.queued_calls_max),
         ("grpc.server.max_pending_requests_hard_limit", limits.queued_calls_max),
-        # No compression: stock nodes use none, and a small message could grow a thousandfold.
+        # No compression: Docker Engine nodes use none, and a small message could grow a
+        # thousandfold.
         ("grpc.compression_enabled_algorithms_bitset", 1),
         # Fixed windows. gRPC would measure the connection with pings, and enlarge them.
         ("grpc.http2.bdp_probe", 0),

@@ -1,8 +1,8 @@
 """Calls of this manager to its own services: as over the network, but without a connection.
 
-Stock managers have a control socket for this. A local peer needs no authorisation, and its calls
+SwarmKit managers have a control socket for this. A local peer needs no authorisation, and its calls
 count as made by this node. If only the leader can answer a call, it is forwarded like those of a
-stock manager itself: with `redirect: @` in its metadata, but no identity of another caller.
+SwarmKit manager itself: with `redirect: @` in its metadata, but no identity of another caller.
 Messages are passed on without a copy, so the sender must not change them afterwards.
 
 See docs/reference/protocol.md#forwarding-to-the-leader.

@@ -38,8 +38,8 @@ CONNECTION_POLL_SECONDS = 1.0
 # The first attempts come sooner, because the report may have come before the connection broke.
 NEW_LEADER_POLL_SECONDS = 0.5
 NEW_LEADER_FIRST_SECONDS = 0.05
-# A failed call whose error contains this text is repeated on the next leader. Stock managers look
-# for the same text.
+# A failed call whose error contains this text is repeated on the next leader. SwarmKit managers
+# look for the same text.
 IS_CLOSING = "is closing"
 # The error of a manager that is asked for the cluster's state but does not lead (any more).
 DEPOSED = "the leader has changed: transport is closing"
@@ -111,7 +111,7 @@ class LeaderProxy:
     async def confirm_read(self, method: Method) -> None:
         """Make sure that this manager's state is current, before it answers a call that only reads.
 
-        Raises `Unavailable` when another manager may lead by now. A stock manager that forwarded
+        Raises `Unavailable` when another manager may lead by now. A SwarmKit manager that forwarded
         the call to us recognises the text of that error, and asks the next leader.
         """
         if method.reads and self._leadership is not None and not self._leadership.is_sole_leader():

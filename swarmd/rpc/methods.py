@@ -24,14 +24,14 @@ from swarmd.base.errors import Internal, InvariantViolation, invariant
 from swarmd.base.parsing import parse
 
 PACKAGE = "docker.swarmkit.v1"
-OWN_PACKAGE = "swarmd.v1"  # the services that stock managers do not have
+OWN_PACKAGE = "swarmd.v1"  # the services that SwarmKit managers do not have
 _PROXIED_ON_PORT = frozenset(
     ("CA", "NodeCA", "Dispatcher", "LogBroker", "RaftMembership", "ResourceAllocator")
 ) | {"AgentBroker", "TaskControl", "VolumeControl"}  # only swarmd has these three
 _PROXIED_IN_PROCESS = (_PROXIED_ON_PORT - {"RaftMembership"}) | {"Control", "Logs"}
 # Methods of Control whose names begin like this change nothing.
 _READING = ("Get", "List")
-# Only offered on port 2377: the stock control socket does not register these.
+# Only offered on port 2377: SwarmKit's control socket does not register these.
 _PORT_ONLY = frozenset(("Raft", "RaftMembership"))
 # Answered even without a leader. There may be none just because the vote of this caller is missing.
 _WITHOUT_LEADER = frozenset(("RaftMembership/Join",))
@@ -57,7 +57,7 @@ class Method(Struct, frozen=True):
     insecure: bool
     """True when no certificate is needed."""
     proxied: bool
-    """True when calls on port 2377 are forwarded to the leader, also by stock managers."""
+    """True when calls on port 2377 are forwarded to the leader, also by SwarmKit managers."""
     proxied_in_process: bool
     """True when this manager's own calls are forwarded to the leader."""
     in_process: bool
@@ -70,7 +70,7 @@ class Method(Struct, frozen=True):
     def parse(self, raw: bytes | None) -> Any:
         """Decode a response. Raises `Internal` if it is not valid, or missing (None)."""
         if raw is None:
-            # A stock manager ends PublishLogs like this when it was told to `close`: OK, but no
+            # A SwarmKit manager ends PublishLogs like this when it was told to `close`: OK, but no
             # message.
             raise Internal(f"{self.short}: ended without a response")
         try:

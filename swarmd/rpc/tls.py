@@ -23,8 +23,8 @@ from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import chains
 from swarmd.net.tls import load_pair, new_context
 
-# The cipher suites that stock nodes offer and accept below TLS 1.3. For TLS 1.3 OpenSSL's defaults
-# apply.
+# The cipher suites that Docker Engine nodes offer and accept below TLS 1.3. For TLS 1.3 OpenSSL's
+# defaults apply.
 _SUITES = ":".join(
     f"ECDHE-{key}-{cipher}"
     for cipher in ("AES256-GCM-SHA384", "AES128-GCM-SHA256", "CHACHA20-POLY1305")
@@ -159,7 +159,7 @@ def peer_chain(tls: ssl.SSLObject) -> list[x509.Certificate]:
 def _prepared(context: ssl.SSLContext, credentials: Credentials) -> ssl.SSLContext:
     context.set_ciphers(_SUITES)
     context.set_alpn_protocols(["h2"])
-    # A trusted root need not be self-signed: stock engines accept such a root, too (measured).
+    # A trusted root need not be self-signed: Docker Engines accept such a root, too (measured).
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if credentials.cert_pem:
         load_pair(context, credentials.cert_pem, credentials.key_pem)

@@ -171,7 +171,7 @@ async def open_tls_connection(
 
 
 def unreachable(addr: str, reason: Exception | str) -> str:
-    """Return the text that stock clients show for a manager they cannot reach or verify."""
+    """Return the text that Docker clients show for a manager they cannot reach or verify."""
     if isinstance(reason, ssl.SSLError):
         detail = f"authentication handshake failed: {reason}"
     elif isinstance(reason, socket.gaierror):
@@ -217,7 +217,7 @@ async def _verified(
 def _with_times(
     rejection: ssl.SSLError, chain: Sequence[x509.Certificate], roots_pem: bytes, now: float
 ) -> ssl.SSLError:
-    """Return `rejection`, with the stock text that names the time if a certificate is outdated."""
+    """Return `rejection`, with SwarmKit's text that names the time if a certificate is outdated."""
     if not chain:
         return rejection
     try:

@@ -1,6 +1,6 @@
 """Limits that a node keeps from its join token after it has joined, as labels of its spec.
 
-Labels are replicated, survive stock leaders, and operators see and change them.
+Labels are replicated, survive Docker Engine leaders, and operators see and change them.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Tells whether the two permanent join tokens of a swarm may be used.
 
-A label of the cluster's spec says so. Stock managers keep it, also after `docker swarm update`.
+A label of the cluster's spec says so. SwarmKit managers keep it, also after `docker swarm update`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Which subnets, addresses, VXLAN ids and ports are in use, according to the stored objects.
 
 `Allocations` is kept up to date from events; `Reservations` adds what one plan of the allocator
-takes. It covers networks, nodes, services and tasks, including what a stock leader gave them, so
-that nothing is given twice.
+takes. It covers networks, nodes, services and tasks, including what a Docker Engine leader gave
+them, so that nothing is given twice.
 """
 
 from __future__ import annotations

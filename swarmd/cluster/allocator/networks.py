@@ -108,7 +108,7 @@ def _fill_ipam(draft: api.Network, reservations: Reservations, pools: AddressPoo
     draft.ipam.Clear()
     draft.ipam.driver.name = name
     if options := draft.spec.ipam.driver.options:
-        # A stock leader's default shows among the options, but only if there are any.
+        # A Docker Engine leader's default shows among the options, but only if there are any.
         draft.ipam.driver.options.update({"com.docker.network.ipam.serial": "true", **options})
     for config in configs:
         _fill_config(draft.id, config, reservations, pools)

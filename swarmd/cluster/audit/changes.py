@@ -1,6 +1,7 @@
 """The audit log's entries for a change of the store.
 
-All managers apply the same changes, so all write the same entries, also under a stock leader.
+All managers apply the same changes, so all write the same entries, also under a Docker Engine
+leader.
 """
 
 from __future__ import annotations

@@ -128,7 +128,7 @@ def role_name(role: api.NodeRole) -> str:
 
 
 def hosts(node_id: str, role: str) -> list[str]:
-    """Return the DNS names for a node certificate, in the order that stock managers use."""
+    """Return the DNS names for a node certificate, in the order that SwarmKit managers use."""
     return [role, node_id, CA_ROLE] if role == MANAGER_ROLE else [role, node_id]
 
 
@@ -249,7 +249,7 @@ def _csr_error(code: int, text: str) -> str:
 
 
 def node_name(subject: chains.Subject) -> x509.Name:
-    """The subject of a node certificate. Its parts are in the stock order: O, OU, CN."""
+    """The subject of a node certificate. Its parts are in SwarmKit's order: O, OU, CN."""
     own = x509.RelativeDistinguishedName([attribute(NameOID.COMMON_NAME, subject.node_id)])
     return x509.Name([*_shared_parts(subject.organization, subject.roles[0]), own])
 
@@ -289,5 +289,5 @@ def new_serial(entropy: RandomSource) -> int:
 
 
 def whole_minute(now: float) -> float:
-    """`now` rounded to the nearest minute, as in the start time of stock certificates."""
+    """`now` rounded to the nearest minute, as in the start time of SwarmKit certificates."""
     return float((now + 30) // 60 * 60)

@@ -1,6 +1,6 @@
 """Read certificates, and check chains the way Go's verifier does.
 
-OpenSSL cannot check stock chains during a root rotation: the cross-signed root has equal subject
+OpenSSL cannot check SwarmKit chains during a root rotation: the cross-signed root has equal subject
 and issuer and no authority key id, so OpenSSL takes it for an unknown self-signed certificate. This
 check accepts it. Callers verify here first and then pass `Verified.trust_pem` to TLS.
 
@@ -90,7 +90,7 @@ def to_pem(certificate: x509.Certificate) -> bytes:
 
 
 def parse(text: bytes) -> list[x509.Certificate]:
-    """Return all certificates of a PEM bundle. Raises `InvalidPEM` with a stock manager's text.
+    """Return all certificates of a PEM bundle. Raises `InvalidPEM` with a SwarmKit manager's text.
 
     Anything after the last block, and any block that is not a certificate, is refused.
     """

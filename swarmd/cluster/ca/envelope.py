@@ -1,8 +1,8 @@
 """Sealed (encrypted) records: `MaybeEncryptedRecord`, the stored form of everything secret.
 
 Raft entries, snapshots and the raft key itself are stored this way. Written with NaCl secretbox.
-Fernet, which stock managers write in FIPS mode, can be read, too. Every Raft entry is sealed before
-it is written, so the cipher objects are made once per key and reused.
+Fernet, which SwarmKit managers write in FIPS mode, can be read, too. Every Raft entry is sealed
+before it is written, so the cipher objects are made once per key and reused.
 
 See docs/reference/protocol.md#files-of-a-node.
 """
@@ -134,7 +134,7 @@ def decryptor(*keys: bytes) -> Decryptor:
     """Return a decryptor for records of NaCl secretbox and Fernet, which tries `keys` in order.
 
     Without keys, only unencrypted records can be read. With keys, unencrypted records are refused,
-    as in stock managers, so that an attacker cannot insert one.
+    as in SwarmKit, so that an attacker cannot insert one.
     """
     return _AnyKey(keys) if keys else _PLAIN
 

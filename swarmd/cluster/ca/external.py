@@ -117,8 +117,8 @@ def _request(
     profile: str = "",
     extensions: list[dict[str, Any]] | None = None,
 ) -> bytes:
-    # The empty fields are kept because Go's encoder writes them: external CAs that work with stock
-    # managers have received exactly this form.
+    # The empty fields are kept because Go's encoder writes them: external CAs that work with
+    # SwarmKit managers have received exactly this form.
     body: dict[str, Any] = {
         "hosts": hosts,
         "certificate_request": csr_pem.decode("utf-8", "replace"),

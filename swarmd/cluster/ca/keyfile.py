@@ -230,7 +230,7 @@ def _encrypted_key_info(salt: bytes, iv: bytes, sealed: bytes) -> bytes:
     """Return the encrypted key `sealed` as an EncryptedPrivateKeyInfo in DER.
 
     `sealed` was encrypted with a key derived by HMAC-SHA1. `cryptography` would choose another hash
-    and name it here. Stock engines expect no name, which means HMAC-SHA1.
+    and name it here. Docker Engines expect no name, which means HMAC-SHA1.
     """
     rounds = _der(0x02, _ITERATIONS.to_bytes(2, "big"))
     derivation = _der(0x30, _PBKDF2 + _der(0x30, _der(0x04, salt) + rounds))

@@ -34,7 +34,7 @@ def to_pkcs8(key: PrivateKey) -> bytes:
 
 
 def to_sec1(key: PrivateKey) -> bytes:
-    """Return the key as `EC PRIVATE KEY` PEM, as stock managers keep the key of a root."""
+    """Return the key as `EC PRIVATE KEY` PEM, as SwarmKit managers keep the key of a root."""
     return key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
 
 

@@ -80,7 +80,7 @@ def first(text: bytes) -> PemBlock:
 def normalize(text: bytes) -> bytes:
     """Rewrite all blocks without headers and with uniform white space.
 
-    Stock managers compare certificates in this form.
+    SwarmKit managers compare certificates in this form.
     """
     blocks, _ = decode(text)
     return b"".join(encode(PemBlock(block.label, block.der)) for block in blocks)

@@ -70,10 +70,10 @@ def load_root(
     signing_key: bytes = b"",
     intermediates: bytes = b"",
 ) -> RootCA:
-    """Check a root bundle, and the signing key that comes with it, by the stock rules.
+    """Check a root bundle, and the signing key that comes with it, by SwarmKit's rules.
 
     Without `signing_cert` and `signing_key`, the result can only verify certificates. Raises
-    `InvalidRoot`, `InvalidPEM` or `ChainError` with the texts of a stock manager.
+    `InvalidRoot`, `InvalidPEM` or `ChainError` with the texts of a SwarmKit manager.
     """
     roots = _roots(root_pem, now)
     middle = _intermediates(intermediates, root_pem, now)
@@ -176,9 +176,9 @@ def _same_subject_and_key(left: x509.Certificate, right: x509.Certificate) -> bo
 def cross_sign(root: RootCA, other_pem: bytes) -> bytes:
     """Sign the root `other_pem` with the key of `root`. Returns the new certificate as PEM.
 
-    It keeps the other root's name, key, serial, validity and extensions. Unlike a stock manager we
-    add an authority key identifier. Go ignores it; OpenSSL needs it to see that the result is not
-    self-signed. Raises `NoSigner`, `InvalidRoot`.
+    It keeps the other root's name, key, serial, validity and extensions. Unlike a SwarmKit manager
+    we add an authority key identifier. Go ignores it; OpenSSL needs it to see that the result is
+    not self-signed. Raises `NoSigner`, `InvalidRoot`.
     """
     if root.signer is None:
         raise NoSigner

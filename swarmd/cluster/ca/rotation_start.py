@@ -1,6 +1,6 @@
 """What a new CA configuration does to the cluster's root: keep, change the key, abort or rotate.
 
-Contains all decisions of `docker swarm ca` and `docker swarm update` about roots, with the stock
+Contains all decisions of `docker swarm ca` and `docker swarm update` about roots, with the SwarmKit
 rules and texts. `ExternalCAs` talks to external CAs; all other code here is synchronous.
 
 See docs/reference/protocol.md#root-rotation.
@@ -74,7 +74,7 @@ async def start_root_rotation(
     It is always a new message; it equals the current one when there is nothing to do. The caller
     must check the cluster's version again in its transaction, since external CAs take time to
     respond. Without `externals`, no external CA can be reached. Raises `InvalidArgument`,
-    `Internal` or `CAError` with the stock texts.
+    `Internal` or `CAError` with SwarmKit's texts.
     """
     config = spec.ca_config
     if _nothing_requested(cluster.root_ca, config):

@@ -21,7 +21,7 @@ def format_unlock_key(key: bytes) -> str:
 def parse_unlock_key(text: str) -> bytes:
     """Return the unlock key that `format_unlock_key` has written as `text`.
 
-    Raises `InvalidUnlockKey`. As in stock engines, the length is not checked here: a key of the
+    Raises `InvalidUnlockKey`. As in Docker Engine, the length is not checked here: a key of the
     wrong size does not open anything.
     """
     if not text.startswith(PREFIX):

@@ -124,7 +124,8 @@ class _Job:
         try:
             self._schedule = schedule_of(service.spec.annotations.labels)
         except ValueError:
-            self._schedule = None  # a stock leader stores any label; the REST API shows the error
+            # A Docker Engine leader stores any label; the REST API shows the error.
+            self._schedule = None
 
     def observe(self) -> None:
         """Record the ends of runs, and a run that began before the job had a schedule."""

@@ -80,7 +80,7 @@ def draining_nodes(view: View) -> list[api.Node]:
 def _deadline(node: api.Node) -> float:
     """Without `node drain`, the time counts from the node's last change.
 
-    A label would tell it exactly, but would change the spec that a stock client has just written.
+    A label would tell it exactly, but would change the spec that a Docker client has just written.
     """
     deadline = drain_deadline(node)
     return seconds(node.meta.updated_at) + DRAIN_TIMEOUT_SECONDS if deadline is None else deadline

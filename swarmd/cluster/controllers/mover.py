@@ -86,7 +86,8 @@ class Mover(Planner):
                 _remove_marks(plan, service, running)
         for node in view.all(api.Node):
             if node.spec.availability == _Availability.ACTIVE:
-                _finish(plan, node)  # a stock leader has left the label of a cancelled drain
+                # A Docker Engine leader has left the label of a cancelled drain.
+                _finish(plan, node)
         self._watched = needed
         wake_at = None
         if not math.isinf(plan.wake_at):

@@ -1,6 +1,6 @@
 """Makes a node's role equal to its desired role, and removes Raft members that are no managers.
 
-Works as in a stock manager. A promotion is written immediately; the node then renews its
+Works as in a SwarmKit manager. A promotion is written immediately; the node then renews its
 certificate and joins. A demotion first removes the member from Raft, if the others keep a quorum,
 and only then writes the role. A leader that is demoted hands leadership over, and the next leader
 does the rest. Members whose node was deleted, or is a worker, are removed, too.
@@ -24,7 +24,7 @@ class RemoveRaftMember(Effect, frozen=True):
     """Remove the Raft member of the node `node_id`. Does nothing if that node is not a member.
 
     The function that carries it out first asks the other members, to be sure that they keep a
-    quorum, and limits the wait (5 s in a stock manager).
+    quorum, and limits the wait (5 s in a SwarmKit manager).
     """
 
     node_id: str

@@ -150,7 +150,8 @@ def prune_blacklist(draft: api.Cluster, now: float) -> bool:
 class Blacklist(Planner):
     """Removes expired entries from the list of removed nodes, which would grow without limit.
 
-    A stock manager does it only on the next cluster update or node removal; the result is the same.
+    A SwarmKit manager does it only on the next cluster update or node removal; the result is the
+    same.
     """
 
     name = "blacklist"

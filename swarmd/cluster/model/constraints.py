@@ -33,14 +33,14 @@ class Constraint(Struct, frozen=True):
 
 
 def parse(expressions: Iterable[str]) -> list[Constraint]:
-    """Parse a placement's constraints. Raises SwarmError (code UNKNOWN, as stock)."""
+    """Parse a placement's constraints. Raises SwarmError (code UNKNOWN, as in SwarmKit)."""
     return [_parse_expression(expression) for expression in expressions]
 
 
 def readable(placement: api.Placement) -> list[Constraint]:
     """Parse the constraints of a stored placement.
 
-    If one cannot be parsed, all are ignored, as in stock managers.
+    If one cannot be parsed, all are ignored, as in SwarmKit.
     """
     try:
         return parse(placement.constraints)

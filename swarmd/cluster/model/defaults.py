@@ -1,10 +1,10 @@
-"""The objects that a new cluster starts with, as a stock manager creates them.
+"""The objects that a new cluster starts with, as a SwarmKit manager creates them.
 
 Each new leader writes them in one transaction, in this order: cluster `default`, the leader's own
 node, network `ingress`, then the predefined networks `bridge` and `host`. Existing objects are left
 unchanged, so this only has an effect for the first leader.
 
-Sub-messages that a stock manager always writes are set here even when empty, so that our first
+Sub-messages that a SwarmKit manager always writes are set here even when empty, so that our first
 entry has the same fields.
 
 See docs/reference/protocol.md#first-objects.
@@ -151,7 +151,7 @@ def default_spec() -> api.ClusterSpec:
 def merge_spec(base: api.ClusterSpec, requested: api.ClusterSpec) -> api.ClusterSpec:
     """Return `base` with an operator's settings applied. Settings of zero keep the `base` value.
 
-    As at a stock engine's init, `force_rotate` and `auto_lock_managers` are taken even if they are
+    As at a Docker Engine's init, `force_rotate` and `auto_lock_managers` are taken even if they are
     false, and external CAs are added. The history limit is taken, even zero, when
     `requested.orchestration` is present.
     """

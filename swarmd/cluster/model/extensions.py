@@ -1,7 +1,7 @@
 """Reads dependencies, privileges and stop delays from specs; see `swarmd.base.labels`.
 
-A stock leader stores any label. A malformed one counts as absent here, and nodes reject the task of
-a malformed privilege.
+A Docker Engine leader stores any label. A malformed one counts as absent here, and nodes reject the
+task of a malformed privilege.
 """
 
 from __future__ import annotations

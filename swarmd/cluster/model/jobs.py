@@ -44,8 +44,8 @@ def job_size(spec: api.ServiceSpec) -> JobSize:
 def store_size(spec: api.ServiceSpec) -> None:
     """Put the size of a replicated job where it is stored. Can be repeated.
 
-    That of a scheduled job moves into a label, so that a stock leader sees a job without tasks,
-    and runs nothing. See docs/decisions/0090-scheduled-jobs.md.
+    That of a scheduled job moves into a label, so that a Docker Engine leader sees a job without
+    tasks, and runs nothing. See docs/decisions/0090-scheduled-jobs.md.
     """
     if not spec.HasField("replicated_job"):
         return
@@ -59,7 +59,8 @@ def store_size(spec: api.ServiceSpec) -> None:
 def next_slots(spec: api.ServiceSpec, tasks: Sequence[api.Task]) -> Iterator[int]:
     """Yield the slots that should get a task now, in the run of a replicated job with `tasks`."""
     concurrent, total = job_size(spec)
-    total = min(total, limits.TASKS_PER_SERVICE_MAX)  # a stock manager may have stored any number
+    # A SwarmKit manager may have stored any number.
+    total = min(total, limits.TASKS_PER_SERVICE_MAX)
     complete = len({task.slot for task in tasks if task.status.state == _State.COMPLETE})
     at_work = sum(is_wanted(task) and task.status.state != _State.COMPLETE for task in tasks)
     at_work += _given_up_lately(tasks)

@@ -1,8 +1,8 @@
 """What is stored about moving tasks: a node's drain, a service's rebalance, and marks on tasks.
 
-Marks are index entries of tasks. Stock managers keep those and do nothing about them, and unlike
-labels they do not reach the container. Whatever is malformed counts as absent, because a stock
-leader stores anything. See docs/reference/moves.md.
+Marks are index entries of tasks. SwarmKit managers keep those and do nothing about them, and unlike
+labels they do not reach the container. Whatever is malformed counts as absent, because a Docker
+Engine leader stores anything. See docs/reference/moves.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What a node's description says about the software on the node.
 
-swarmd names itself in a label of the engine, also where it has no engine. Stock managers store
+swarmd names itself in a label of the engine, also where it has no engine. SwarmKit managers store
 these labels unchanged, and constraints and `node ls --filter label=` can read them.
 """
 
@@ -22,12 +22,12 @@ SUBNETS_MAX = 256
 # In the last description before an orderly stop of swarmd. The node's containers go on.
 STOPPING_LABEL = "swarmd.stopping"
 # No node has this id. A swarmd leader answers a request for the status of its certificate, and a
-# stock one says "not found". So a node without a certificate can tell them apart.
+# SwarmKit one says "not found". So a node without a certificate can tell them apart.
 PROBE_NODE_ID = "swarmd"
 
 
 def swarmd_version(node: api.Node) -> str:
-    """Return the version of swarmd on a node; "" for a stock engine or before its first session."""
+    """Return a node's swarmd version; "" for a Docker Engine or before its first session."""
     return node.description.engine.labels.get(VERSION_LABEL, "")
 
 

@@ -89,7 +89,7 @@ def task_ports_problem(task: api.Task) -> str:
 
 
 def port_conflict(spec: api.ServiceSpec, others: Iterable[api.Service]) -> str:
-    """Name a port of `spec` that one of the `others` uses, in stock words; "" if there is none.
+    """Name a port of `spec` that one of the `others` uses, in SwarmKit's words; or return "".
 
     Two services may publish the same port in host mode: the scheduler puts them on different nodes.
     They may also publish it on different addresses.

@@ -112,7 +112,7 @@ def service_ids(resource: api.Resource) -> list[str]:
 
 
 def is_scheduled(spec: api.ServiceSpec) -> bool:
-    """True for a job with a schedule, even an invalid one that a stock leader has stored."""
+    """True for a job with a schedule, even an invalid one that a Docker Engine leader stored."""
     return SCHEDULE_LABEL in spec.annotations.labels and has_job_mode(spec)
 
 
@@ -139,7 +139,7 @@ def check_schedule(spec: api.ServiceSpec) -> None:
 
 
 def keep_waiting(service: api.Service, now: float) -> None:
-    """Mark a job's new spec as taken over without a run. Stock clients then wait for no task."""
+    """Mark a job's new spec as taken over without a run. Docker clients then wait for no task."""
     at, message = timestamp(now), "the job waits for its next run"
     service.update_status.CopyFrom(
         api.UpdateStatus(state=_COMPLETED, started_at=at, completed_at=at, message=message)

@@ -1,6 +1,6 @@
 """The service label that limits the Docker socket in tasks to a viewer's rights. Pure.
 
-A service's labels replace no task, and mean nothing to stock engines. So the REST API derives two
+A service's labels replace no task, and mean nothing to Docker Engines. So the REST API derives two
 things from the label: one of the container, which replaces the tasks that have the other socket,
 and a constraint, which keeps the tasks off nodes that would give them the engine's socket.
 """
@@ -55,7 +55,7 @@ def is_limited_everywhere(spec: api.ServiceSpec) -> bool:
 def wants_limited_socket(task: api.Task) -> bool:
     """Whether a task asks for the limit in any way, even with a wrong value or in a wrong place.
 
-    The API of a stock manager stores such labels unchecked.
+    The API of a SwarmKit manager stores such labels unchecked.
     """
     keys = (*task.service_annotations.labels, *task.spec.container.labels)
     return any(map(_resembles_label, keys))

@@ -1,8 +1,8 @@
 """Counts the restarts of a slot or node, also after the history limit has deleted its old tasks.
 
 If the restart policy limits the attempts, each replacement carries a record of the restarts up to
-its own. The record is an index entry of the task: stock managers keep those, and unlike labels
-they do not reach the container. A stock manager writes no records, so its restarts are counted
+its own. The record is an index entry of the task: SwarmKit managers keep those, and unlike labels
+they do not reach the container. A SwarmKit manager writes no records, so its restarts are counted
 from the stored tasks.
 """
 

@@ -248,7 +248,7 @@ def _is_superseded(changes: ServiceChanges, task: api.Task, there: Sequence[api.
 def _is_global_on_removed_node(changes: ServiceChanges, task: api.Task) -> bool:
     """True for a task of a global service (not a job) whose node was removed.
 
-    As in stock managers it gets a replacement, which is never started but deleted with it.
+    As in SwarmKit it gets a replacement, which is never started but deleted with it.
     """
     mode = changes.service.spec.WhichOneof("mode")
     return mode == "global" and changes.view.get(api.Node, task.node_id) is None

@@ -28,7 +28,7 @@ class TaskReaper(Planner):
 
     name = "task-reaper"
     owns = {"Task"}
-    # As in stock managers, any change of a task starts the pause, and no further one extends it.
+    # As in SwarmKit, any change of a task starts the pause, and no further one extends it.
     quiet_seconds = 0.25
     burst_seconds = 0.25
 
@@ -90,7 +90,7 @@ def _is_deletable(task: api.Task) -> bool:
 def _history_max(service: api.Service, cluster: api.Cluster | None) -> int:
     """Maximum tasks kept per slot, including the current one; negative means no limit.
 
-    As in stock swarms, a service that may be restarted N times keeps at most N + 1.
+    As in SwarmKit, a service that may be restarted N times keeps at most N + 1.
     """
     limit = cluster.spec.orchestration.task_history_retention_limit if cluster else -1
     restarts = service.spec.task.restart.max_attempts
@@ -123,7 +123,7 @@ def _surplus(
 def _oldest_ended(held: Sequence[api.Task], count: int) -> list[api.Task]:
     *by_age, newest = sorted(held, key=created_at)
     if newest.spec.restart.max_attempts:
-        # A stock manager's restarts can only be counted from its tasks.
+        # A SwarmKit manager's restarts can only be counted from its tasks.
         needed = {task.id for task in attempts.evidence(newest, held)}
         by_age = [task for task in by_age if task.id not in needed]
     # A mark stands for a move that is not over.

@@ -34,13 +34,13 @@ def reconcile(
 
     `progress` is that of the service's update, or None without one. Returns the new progress.
     `purge`: delete the tasks of slots that are no longer needed, also those of nodes that are down.
-    Stock managers do so whenever the service itself was changed.
+    SwarmKit managers do so whenever the service itself was changed.
     """
     if strays := volumerules.strays(Bindings(changes.view), changes.service):
         changes.desire(strays, _State.REMOVE)  # The next plan fills a slot if none is left.
         return rollout.observe(changes, progress)
     live, dead = _slots(changes.service, tasks)
-    # A stock manager may have stored any number.
+    # A SwarmKit manager may have stored any number.
     wanted = min(changes.service.spec.replicated.replicas, limits.TASKS_PER_SERVICE_MAX)
     if wanted >= len(live):
         for slot in _free_numbers(live, _due(changes, live, wanted - len(live))):

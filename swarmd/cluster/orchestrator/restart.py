@@ -34,7 +34,7 @@ from swarmd.cluster.store import View
 # Restart delay, in seconds, of services without a restart policy.
 DELAY_SECONDS = 5.0
 # A replacement waits for the old task to stop: for its grace period and this margin, but at least
-# as long as under a stock manager. Then it starts anyway.
+# as long as under a SwarmKit manager. Then it starts anyway.
 STOP_MARGIN_SECONDS = 50.0
 STOP_WAIT_MIN_SECONDS = 60.0
 # Seconds that a replacement's creation time may be in the future. Beyond that, it was written by a

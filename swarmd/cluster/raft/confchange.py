@@ -1,6 +1,6 @@
 """Compute the next configuration of a Raft group: one member changes at a time (thesis 4.1).
 
-Stock managers use single-step changes only. Joint configurations (ConfChangeV2) never occur in
+SwarmKit managers use single-step changes only. Joint configurations (ConfChangeV2) never occur in
 their logs, so they are refused where they would come from outside.
 """
 

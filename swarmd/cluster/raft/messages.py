@@ -1,4 +1,4 @@
-"""Make `raftpb` messages as stock managers write them: every number is set, even to zero.
+"""Make `raftpb` messages as SwarmKit managers write them: every number is set, even to zero.
 
 Only `entries`, `data`, `context` and `snapshot` are left out when empty.
 """

@@ -34,7 +34,7 @@ from swarmd.cluster.raft.types import (
 )
 
 # Kinds a member may send to another. Proposals are made by the leader only and never forwarded
-# (stock managers drop them too); the rest are internal to etcd's own library.
+# (SwarmKit managers drop them too); the rest are internal to etcd's own library.
 _FROM_PEERS = frozenset(
     (
         raftpb.MsgApp,
@@ -123,7 +123,7 @@ class RawNode:
     def bootstrap(self, peers: Sequence[tuple[int, bytes]]) -> None:
         """Start a new group that consists of `peers` (id, context). The storage must be empty.
 
-        As stock does: one AddNode entry per peer at term 1, committed from the start; the next
+        As SwarmKit does: one AddNode entry per peer at term 1, committed from the start; the next
         `Ready` hands them out for persisting and applying. Raises `InvalidArgument` if the storage
         is not empty or `peers` is.
         """

@@ -1,4 +1,4 @@
-"""Dispatches each Raft message: first the rules about terms, then votes, then the role's handler."""
+"""Dispatches each Raft message: first the term rules, then votes, then the role's handler."""
 
 from __future__ import annotations
 

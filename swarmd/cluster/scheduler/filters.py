@@ -1,4 +1,4 @@
-"""Which nodes can run a task, and the reasons, in the stock texts, why others cannot.
+"""Which nodes can run a task, and the reasons, in SwarmKit's texts, why others cannot.
 
 Filters are checked in order, and a node is counted under the first one that refuses it.
 """
@@ -205,7 +205,8 @@ def _volume_drivers(task: api.Task) -> list[str]:
 def _privileges(task: api.Task) -> Filter | None:
     """Refuse nodes that do not allow the task's privileges.
 
-    Clients add constraints that say the same to stock leaders. This comes first, to name the flag.
+    Clients add constraints that say the same to Docker Engine leaders. This comes first, to name
+    the flag.
     """
     needed = permissions(task)
     if not needed:

@@ -19,14 +19,14 @@ Rank: TypeAlias = tuple[int, int, bool, int, Joined]
 Ranker: TypeAlias = Callable[[NodeInfo], Rank]
 
 _PREFIXES = ("node.labels.", "engine.labels.")
-# Each level is a recursive call. The control API refuses more, but a stock manager stores them.
+# Each level is a recursive call. The control API refuses more, but a SwarmKit manager stores them.
 LEVELS_MAX = 32
 
 
 def levels_of(placement: api.Placement) -> list[str]:
     """The node labels over which a service's tasks are spread, from its placement preferences.
 
-    Preferences that name no label are ignored, as in stock swarms. The case of `node.labels.` does
+    Preferences that name no label are ignored, as in SwarmKit. The case of `node.labels.` does
     not matter, but that of the label does. Only the first `LEVELS_MAX` count.
     """
     found = []

@@ -1,6 +1,6 @@
 """Chooses cluster (CSI) volumes for the mounts of a task.
 
-The rules are those of a stock manager, and one more: the volume must be published on the node
+The rules are those of a SwarmKit manager, and one more: the volume must be published on the node
 already. Only a storage plugin can publish it, and swarmd runs none.
 
 See docs/guide/services.md#cluster-volumes.
@@ -133,7 +133,7 @@ def _unreachable(volume: api.Volume, node: api.Node) -> str:
     """Return why no new task on the node can use a volume that is published there, or ""."""
     if volume.spec.availability != _Availability.ACTIVE:
         return "paused" if volume.spec.availability == _Availability.PAUSE else "drained"
-    if not node.description.csi_info:  # such as a stock node that has become one of swarmd
+    if not node.description.csi_info:  # such as a Docker Engine node that has become one of swarmd
         return "the node has no storage plugin"
     topologies = volume.volume_info.accessible_topology
     for plugin in node.description.csi_info:

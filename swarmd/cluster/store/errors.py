@@ -1,6 +1,6 @@
-"""Errors of the store, with the texts of a stock manager (they reach clients unchanged).
+"""Errors of the store, with the texts of a SwarmKit manager (they reach clients unchanged).
 
-Errors that have no class of their own in a stock manager have code UNKNOWN, so here too.
+Errors that have no class of their own in a SwarmKit manager have code UNKNOWN, so here too.
 """
 
 from __future__ import annotations

@@ -91,9 +91,10 @@ class Store:
     def apply(self, actions: Sequence[api.StoreAction], version: int | None = None) -> None:
         """Apply a log entry that another leader wrote, or that is replayed after a restart.
 
-        The rules are those of a stock follower. If one action is not possible, the whole entry is
-        dropped: StoreError is raised and nothing has changed. Actions on unknown kinds are skipped
-        instead: newer managers apply the entry, and its other objects must be the same here.
+        The rules are those of a SwarmKit follower. If one action is not possible, the whole entry
+        is dropped: StoreError is raised and nothing has changed. Actions on unknown kinds are
+        skipped instead: newer managers apply the entry, and its other objects must be the same
+        here.
         `version` is the commit index after the entry, None if unknown.
         """
         tx = Transaction(self._applied, None, 0.0)

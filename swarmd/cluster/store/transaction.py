@@ -1,6 +1,6 @@
 """A transaction: changes on top of the applied state, each checked when it is made.
 
-The checks are those that a stock follower makes on every action of an entry, in order, plus the
+The checks are those that a SwarmKit follower makes on every action of an entry, in order, plus the
 leader's version check. So every member can apply a transaction that passes them.
 
 All state of a transaction is in dicts, and every write to them is recorded with the value it

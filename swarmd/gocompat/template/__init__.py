@@ -1,7 +1,7 @@
 """Go's text/template language: parse a template, run it over plain Python values.
 
 Docker users write Go templates in service specs and in `--format`. Both must give the same output
-as the stock programs, down to the text of an error. Start reading at `template.Template`.
+as Docker's programs, down to the text of an error. Start reading at `template.Template`.
 """
 
 from .errors import TemplateError

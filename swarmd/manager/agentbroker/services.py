@@ -194,7 +194,8 @@ class TaskControl:
         """Run a command in a task: stream the exec's id, the output, and at last the result.
 
         Raises `InvalidArgument`, `NotFound`, `FailedPrecondition` for a task that does not run,
-        `Unimplemented` for one on a stock node, `ResourceExhausted`, and at any time `Unavailable`.
+        `Unimplemented` for one on a Docker Engine node, `ResourceExhausted`, and at any time
+        `Unavailable`.
         """
         state = self._broker.state
         node = _node_for(request, self._broker.store.view())

@@ -43,7 +43,7 @@ log = logging.getLogger(__name__)
 # Maximum ids derived from one request to join. If all are used up, the request is refused.
 IDS_TRIED_MAX = 5
 # Renewals that one node may ask for, at once and per second. Each is written to the log and signed.
-# At the limit the request is refused; a stock node then asks again with growing pauses.
+# At the limit the request is refused; a Docker Engine node then asks again with growing pauses.
 RENEWALS_BURST = 20
 RENEWALS_PER_SECOND = 0.1
 _State = api.IssuanceStatus.State

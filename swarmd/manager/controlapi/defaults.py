@@ -13,7 +13,7 @@ MONITOR_SECONDS = 5
 
 
 def with_defaults(spec: api.ServiceSpec) -> api.ServiceSpec:
-    """Return a copy of `spec` in which missing values are the stock defaults."""
+    """Return a copy of `spec` in which missing values are SwarmKit's defaults."""
     full = api.ServiceSpec()
     full.CopyFrom(spec)
     task = full.task

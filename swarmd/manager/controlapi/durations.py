@@ -1,4 +1,4 @@
-"""Converts protobuf durations to nanoseconds; refuses what stock managers cannot read."""
+"""Converts protobuf durations to nanoseconds; refuses what SwarmKit managers cannot read."""
 
 from __future__ import annotations
 

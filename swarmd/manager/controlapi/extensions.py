@@ -47,7 +47,7 @@ class ExtensionCalls(ObjectCalls):
 def _check_unused(tx: Transaction, extension: api.Extension) -> None:
     """Refuse to remove an extension if resources name its *id* as their type.
 
-    Stock managers do the same. Resources that name it by its name are found by the store, which
+    SwarmKit managers do the same. Resources that name it by its name are found by the store, which
     refuses with another text.
     """
     users = tx.by(api.Resource, "kind", extension.id)[:RESOURCES_NAMED_MAX]

@@ -51,8 +51,8 @@ def matches(filters: NameFilters, id: str, annotations: api.Annotations) -> bool
 def matches_any_name(filters: NameFilters, id: str, annotations: api.Annotations) -> bool:
     """Whether a secret, config or resource passes: one matching name, prefix or id prefix suffices.
 
-    All labels must match, too. Names are compared in lower case, because stock managers use their
-    name index for this.
+    All labels must match, too. Names are compared in lower case, because SwarmKit managers use
+    their name index for this.
     """
     wanted = (*filters.names, *filters.name_prefixes, *filters.id_prefixes)
     name = annotations.name.lower()

@@ -45,7 +45,7 @@ NAME_CONFLICT = "name conflicts with an existing object"
 
 
 class NameTaken(SwarmError):
-    """The name of a network or volume is taken. Stock managers answer this with code Unknown."""
+    """The name of a network or volume is taken. SwarmKit managers answer this with code Unknown."""
 
     def __init__(self) -> None:
         super().__init__(NAME_CONFLICT)

@@ -12,7 +12,7 @@ from swarmd.cluster.model.defaults import DEFAULT_POOL, SUBNET_BITS, VXLAN_UDP_P
 def copy_cluster(stored: api.Cluster, shown: api.Cluster) -> None:
     """Fill the empty `shown` from `stored`: without keys, and with the default pool if it has none.
 
-    Only listed fields are copied, as in stock managers, so that a new field is not shown by
+    Only listed fields are copied, as in SwarmKit, so that a new field is not shown by
     accident. The signing certificate is left out, too, although it is not secret: a client that
     sent it back with an update, but without its key, would ask for an external CA with that
     certificate.

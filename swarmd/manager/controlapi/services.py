@@ -40,7 +40,7 @@ class ServiceCalls(ObjectCalls):
             wanted.job_status.job_iteration.SetInParent()
             wanted.job_status.last_execution.CopyFrom(timestamp(self.needs.clock.now()))
         if schedules.is_scheduled(spec):
-            # A stock leader runs a global job only on nodes that are older than this.
+            # A Docker Engine leader runs a global job only on nodes that are older than this.
             wanted.job_status.last_execution.CopyFrom(timestamp(SECONDS_MIN))
             schedules.keep_waiting(wanted, self.needs.clock.now())
         elif skips_run:
@@ -188,8 +188,8 @@ def _has_seen_spec(service: api.Service, version: int) -> bool:
 
     Managers write into a service, too, which is no reason to refuse a caller. An update stores the
     last version before it as `spec_version`. Creation and rollbacks give that field an older
-    number, so they store it as `previous_spec_version`. Stock managers do not: without that field,
-    only the latest version is certain.
+    number, so they store it as `previous_spec_version`. SwarmKit managers do not: without that
+    field, only the latest version is certain.
     """
     latest = service.meta.version.index
     if not service.HasField("previous_spec_version"):

@@ -13,7 +13,7 @@ PAYLOAD_NAME_LENGTH_MAX = 64
 
 
 def check_dns_name(annotations: api.Annotations) -> None:
-    """Check the name of a service or network. The length is checked last, as in stock managers.
+    """Check the name of a service or network. The length is checked last, as in SwarmKit.
 
     Raises `InvalidArgument`.
     """

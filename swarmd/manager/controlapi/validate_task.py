@@ -29,7 +29,7 @@ _RESERVED_RUNTIMES = ("container", "attachment")
 def check_task_spec(spec: api.TaskSpec) -> None:
     """Check a task spec. Raises `InvalidArgument` for the first error.
 
-    The order is that of stock managers, so that users see the same error.
+    The order is that of SwarmKit managers, so that users see the same error.
     """
     if spec.HasField("resources"):
         if spec.resources.HasField("limits"):
@@ -55,7 +55,7 @@ def _check_resources(resources: api.Resources) -> None:
         raise InvalidArgument(f"invalid cpu value {shown}: Must be at least 0.001")
     if memory != 0 and memory < MEMORY_BYTES_MIN:
         raise InvalidArgument(f"invalid memory value {memory}: Must be at least 4MiB")
-    # Malformed generic resources are accepted, because stock managers ignore their own check.
+    # Malformed generic resources are accepted, because SwarmKit managers ignore their own check.
 
 
 def _check_not_negative(policy: api.RestartPolicy, field: str, what: str) -> None:

@@ -1,6 +1,6 @@
 """Calls for cluster volumes. They are only stored: no storage plugin is called.
 
-Stock managers older than 23.0 do not know this type. They drop a whole entry of the log if it
+SwarmKit managers older than 23.0 do not know this type. They drop a whole entry of the log if it
 contains a volume, and the entry may also hold changes of other callers. So no volume is written
 while such a manager is a member.
 
@@ -89,8 +89,8 @@ class VolumeCalls(ObjectCalls):
     ) -> api.RemoveVolumeResponse:
         """Delete a volume that no storage plugin has created, or any with `force`.
 
-        Other volumes are only marked for deletion: a stock manager, which can call the plugin, may
-        delete them later.
+        Other volumes are only marked for deletion: a SwarmKit manager, which can call the plugin,
+        may delete them later.
         """
 
         def change(tx: Transaction) -> None:

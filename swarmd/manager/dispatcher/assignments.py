@@ -2,7 +2,7 @@
 
 An `AssignmentSet` holds what a node was sent: tasks, the secrets and configs they use, and CSI
 volumes. `refresh_task` and `refresh_volume` compare one object of the store with that; `take`
-returns the changes collected so far. The rules are those of a stock manager.
+returns the changes collected so far. The rules are those of a SwarmKit manager.
 
 See docs/reference/protocol.md#assignments.
 """
@@ -222,8 +222,8 @@ class AssignmentSet:
             return
         needs = needs_of(task)
         for key in needs.all():
-            # Stock managers send a container's secrets again with each new task, because a driver
-            # may create different values. Objects that are only referenced are sent once.
+            # SwarmKit managers send a container's secrets again with each new task, because a
+            # driver may create different values. Objects that are only referenced are sent once.
             again = key in needs.secrets and key not in needs.references
             self._use(view, key, task.id, again)
         self._uses[task.id] = tuple(needs.all())
@@ -263,7 +263,7 @@ class AssignmentSet:
             log.warning("secret %s used by %s not found", key.id, user)
             return None
         if secret.spec.HasField("driver"):
-            # Stock managers ask a plugin of the leader's engine. There is none here.
+            # SwarmKit managers ask a plugin of the leader's engine. There is none here.
             log.warning(
                 "secret %s used by %s needs secret driver %s, which this manager does not have",
                 key.id,

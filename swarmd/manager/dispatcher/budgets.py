@@ -1,15 +1,16 @@
 """Limits how much work one node can cause on the leader per second.
 
-Stock nodes stay far below these limits. They are meant for nodes that are broken or controlled by
-an attacker.
+Docker Engine nodes stay far below these limits. They are meant for nodes that are broken or
+controlled by an attacker.
 """
 
 from __future__ import annotations
 
-# Maximum updates in one report on tasks or volumes, as many as stock nodes send. More are refused.
+# Maximum updates in one report on tasks or volumes, as many as Docker Engine nodes send. More are
+# refused.
 UPDATES_PER_CALL_MAX = 1024
 # Updates of tasks and volumes that one node sends, at once and per second. At the limit the call is
-# refused: a stock node opens a new session then, and reports again.
+# refused: a Docker Engine node opens a new session then, and reports again.
 UPDATES_BURST = 20_000
 UPDATES_PER_SECOND = 2_000
 # Bytes that one node adds to the log with reports on its tasks, at once and per second. At the

@@ -33,7 +33,7 @@ FOREIGN_TASK = "cannot update a task not assigned this node"
 
 MANAGER_WEIGHT = 10
 # Changes are sent after this many seconds without a further change, or when this many changes have
-# been collected. Both are as in stock managers.
+# been collected. Both are as in SwarmKit.
 QUIET_SECONDS = 0.1
 MODIFICATIONS_MAX = 100
 
@@ -49,7 +49,7 @@ def ip_of(remote_addr: str) -> str:
 
 
 def ends_with_its_daemon(node: api.Node) -> bool:
-    """Whether the tasks of a node end with its daemon: true for stock engines.
+    """Whether the tasks of a node end with its daemon: true for Docker Engines.
 
     Containers of swarmd workers continue.
     """

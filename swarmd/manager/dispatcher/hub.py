@@ -231,10 +231,10 @@ def _only_annotations_changed(event: Event, new: api.Node) -> bool:
 def _acted_upon(node: api.Node) -> tuple[object, ...]:
     """Return the parts of a node object that the node acts upon, except its spec.
 
-    Whenever a stock node gets its object, it sets up the networks of `attachments` (or of the older
-    `attachment`, if ingress is not among those) and the VXLAN port (swarmkit `node.run`, moby
-    `executor.Configure`). The description is left out, because the node itself has sent it and only
-    checks whether it is still the same.
+    Whenever a Docker Engine node gets its object, it sets up the networks of `attachments` (or of
+    the older `attachment`, if ingress is not among those) and the VXLAN port (swarmkit `node.run`,
+    moby `executor.Configure`). The description is left out, because the node itself has sent it and
+    only checks whether it is still the same.
     """
     return (
         node.certificate,

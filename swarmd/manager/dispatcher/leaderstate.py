@@ -41,14 +41,15 @@ log = logging.getLogger(__name__)
 
 STOPPED = "dispatcher is stopped"
 
-# Reports are written every `FLUSH_SECONDS`, counted from the last write, as in stock managers. When
+# Reports are written every `FLUSH_SECONDS`, counted from the last write, as in SwarmKit. When
 # `REPORTS_MAX` are queued, they are written immediately.
 REPORTS_MAX = 10_000
 FLUSH_SECONDS = 0.1
 IDLE_SECONDS = 1.0
 RETRY_SECONDS = 1.0
 # How long other nodes wait in a crowded swarm for each new or changed task that one is sent. A
-# stock node makes five calls to report on it, of about 1 ms each, and heartbeats need time, too.
+# Docker Engine node makes five calls to report on it, of about 1 ms each, and heartbeats need time,
+# too.
 TASK_SECONDS = 0.008
 TICK_SECONDS_MAX = 1.0
 TICK_SECONDS_MIN = 0.02
@@ -75,7 +76,7 @@ def until_next_write(written_at: float, changed_at: float, now: float) -> float:
 def until_first_registration(view: View) -> float:
     """Return the seconds that the registration of a joining node waits; none if no task waits.
 
-    In stock managers every registration waits for the next write of reports. Meanwhile the
+    In SwarmKit managers every registration waits for the next write of reports. Meanwhile the
     scheduler notes in waiting tasks that the joining node is not available yet.
     """
     states = (api.TaskState.NEW, api.TaskState.PENDING)

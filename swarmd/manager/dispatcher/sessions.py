@@ -1,6 +1,6 @@
 """The registered nodes, their sessions and deadlines. Pure: time and randomness are arguments.
 
-This follows the node store of stock managers (manager/dispatcher/nodes.go, period.go): heartbeat
+This follows the node store of SwarmKit managers (manager/dispatcher/nodes.go, period.go): heartbeat
 periods with jitter; expiry after three periods (six while a node is unknown after a change of
 leader); a rate limit on registrations; session ids that end with the leadership; and 24 hours after
 which the tasks of a node that stays down are given up. Nothing here is stored; a new leader starts
@@ -27,7 +27,8 @@ GRACE_PERIODS_UNKNOWN = 6
 # Minimum seconds that a new node has for its first session; then it is down. The time that a join
 # takes does not depend on the heartbeat period, which the node does not know yet.
 JOIN_SECONDS_MIN = 30.0
-# A node whose connection was closed has so long to come back. Stock nodes try five times by then.
+# A node whose connection was closed has so long to come back. Docker Engine nodes try five times by
+# then.
 RETURN_SECONDS = 4.0
 # After an announced stop of swarmd, its node has so long to come back: a minute, and time to start.
 RESTART_SECONDS = 90.0

@@ -39,8 +39,8 @@ STAMP_BYTES = 128  # meta, applied_by and applied_at
 STATUS_BYTES_MAX = 16 << 10
 STATUS_PORTS_MAX = 1024
 STATUS_TEXT_MAX = 1024  # characters
-# Maximum size of a node's description in bytes. A larger one is refused. Stock managers have no
-# limit, and stock engines need a few thousand bytes. A node object that fills a whole entry of the
+# Maximum size of a node's description in bytes. A larger one is refused. SwarmKit managers have no
+# limit, and Docker Engines need a few thousand bytes. A node object that fills a whole entry of the
 # log could not be set to DOWN any more, nor to UNKNOWN by the next leader.
 DESCRIPTION_BYTES_MAX = 256 << 10
 # Maximum number of generic resources, plugins, labels and CSI drivers in a node's description
@@ -48,7 +48,7 @@ DESCRIPTION_BYTES_MAX = 256 << 10
 # take only 2 bytes of the description.
 DESCRIPTION_ITEMS_MAX = 4096
 # Maximum size of a node object that can still be written: an entry without the space for state and
-# message. Larger ones come from stock leaders.
+# message. Larger ones come from Docker Engine leaders.
 NODE_BYTES_MAX = limits.ENTRY_BYTES_MAX - 512
 
 

@@ -56,7 +56,7 @@ class LeaderGroup:
             await asyncio.Event().wait()
 
     def _ensure_default_objects(self, tx: Transaction) -> None:
-        """Create the objects that every stock cluster has, if they are missing."""
+        """Create the objects that every SwarmKit cluster has, if they are missing."""
         make_id = partial(new_id, self._entropy)
         if self._start is not None:
             ensure_started(tx, self._start, make_id)

@@ -11,7 +11,7 @@ from swarmd.base.errors import DeadlineExceeded
 from swarmd.cluster.controllers.rolemanager import RemoveRaftMember, TransferLeadership
 from swarmd.manager.raft.node import MemberChanges, RaftNode
 
-# Maximum seconds for a removal, as in stock managers. The planner tries again every 5 s.
+# Maximum seconds for a removal, as in SwarmKit. The planner tries again every 5 s.
 REMOVAL_SECONDS_MAX = 5.0
 
 

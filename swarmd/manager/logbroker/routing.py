@@ -1,8 +1,8 @@
 """Decides which nodes a log subscription concerns, and when it is complete. Pure.
 
-The rules are those of a stock manager. A subscription that does not follow ends when all its nodes
-have sent their logs. One that follows never ends by itself, and includes more nodes as tasks start
-on them.
+The rules are those of a SwarmKit manager. A subscription that does not follow ends when all its
+nodes have sent their logs. One that follows never ends by itself, and includes more nodes as tasks
+start on them.
 
 See docs/reference/protocol.md#logs.
 """
@@ -61,7 +61,7 @@ class Subscription(Struct, eq=False):
     def message(self) -> api.SubscriptionMessage:
         """Return the message that tells nodes about this subscription.
 
-        Its options are always set: stock workers rely on that.
+        Its options are always set: Docker Engine workers rely on that.
         """
         return api.SubscriptionMessage(
             id=self.id, selector=self.selector, options=self.options, close=self.closed

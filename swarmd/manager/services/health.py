@@ -2,9 +2,9 @@
 
 `Raft` is ready once this manager accepts Raft messages. The empty name stands for the server
 itself, which is ready if it responds. A manager that knows the name `swarmd.join-token` accepts
-join tokens with limits; stock managers refuse them. One that knows `swarmd.rebalance` moves tasks
-for drains and rebalances, one that knows `swarmd.schedule` starts the runs of jobs, and one that
-knows `swarmd.revision` judges the revisions of stacks.
+join tokens with limits; SwarmKit managers refuse them. One that knows `swarmd.rebalance` moves
+tasks for drains and rebalances, one that knows `swarmd.schedule` starts the runs of jobs, and one
+that knows `swarmd.revision` judges the revisions of stacks.
 
 See docs/reference/protocol.md#members.
 """

@@ -31,7 +31,7 @@ ATTACHMENTS_PER_NODE_MAX = 1000
 def find_network(view: View, target: str) -> api.Network:
     """Return the attachable network whose id, or else whose name, is `target`.
 
-    Raises NotFound or PermissionDenied with the stock texts.
+    Raises NotFound or PermissionDenied with SwarmKit's texts.
     """
     network = view.get(api.Network, target) or view.named(api.Network, target)
     if network is None:
@@ -44,7 +44,7 @@ def find_network(view: View, target: str) -> api.Network:
 def attachment_task(
     task_id: str, node_id: str, network_id: str, request: api.AttachNetworkRequest, now: float
 ) -> api.Task:
-    """Return the task that represents one attachment, as a stock manager creates it."""
+    """Return the task that represents one attachment, as a SwarmKit manager creates it."""
     task = api.Task(id=task_id, node_id=node_id, desired_state=api.TaskState.RUNNING)
     task.spec.attachment.container_id = request.container_id
     task.spec.networks.add(target=network_id, addresses=request.config.addresses)
@@ -86,7 +86,7 @@ class ResourceAllocator:
         Raises `InvalidArgument` for an incomplete request, or one larger than `ATTACH_BYTES_MAX`.
         """
         if not request.HasField("config"):
-            raise InvalidArgument(INVALID_ARGUMENT)  # a stock manager would crash here
+            raise InvalidArgument(INVALID_ARGUMENT)  # a SwarmKit manager would crash here
         size = request.ByteSize()
         if size > ATTACH_BYTES_MAX:
             raise InvalidArgument(f"request of {size} bytes is larger than {ATTACH_BYTES_MAX}")

@@ -301,8 +301,8 @@ class Agent:
                 log.info("agent: opening a new session")
                 return
             if self._node is not None and self._node.status.state == api.NodeStatus.DOWN:
-                # A stock leader can overlook a registration that comes when the node's last session
-                # expires. It then accepts the heartbeats, but lists the node as down.
+                # A Docker Engine leader can overlook a registration that comes when the node's last
+                # session expires. It then accepts the heartbeats, but lists the node as down.
                 log.warning("agent: listed as down during a session, opening a new one")
                 return
             current = await self._description()

@@ -1,6 +1,6 @@
 """Decides the next step for one task from its status and its container. Pure functions.
 
-Follows the stock agent (swarmkit's agent/exec/controller.go). A status only moves forward, and not
+Follows SwarmKit's agent (agent/exec/controller.go). A status only moves forward, and not
 beyond the desired state, except that a started step is finished.
 """
 

@@ -1,8 +1,8 @@
 """One session with a manager. Any failure ends it, and the agent opens another.
 
-Uses the Dispatcher and LogBroker services as a stock agent does (swarmkit's agent/session.go). The
-Session call comes first, and its first message must arrive within five seconds. Then heartbeats,
-assignments and log subscriptions run concurrently on the same connection.
+Uses the Dispatcher and LogBroker services as a SwarmKit agent does (agent/session.go).
+The Session call comes first, and its first message must arrive within five seconds. Then
+heartbeats, assignments and log subscriptions run concurrently on the same connection.
 """
 
 from __future__ import annotations
@@ -200,6 +200,6 @@ class Session:
                 tasks.spawn(self._owner.collect_logs(message, batcher), "agent-collect")
                 await self._client.client_stream("LogBroker/PublishLogs", batcher.messages())
         except* SwarmError as group:
-            # Two harmless errors: stock managers end this call without a response, and the client
-            # may have disconnected. The session continues.
+            # Two harmless errors: SwarmKit managers end this call without a response, and the
+            # client may have disconnected. The session continues.
             log.debug("log subscription %s: %s", message.id, first_of(group))

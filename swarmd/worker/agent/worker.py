@@ -34,7 +34,7 @@ RECHECK_SECONDS = 30.0
 # Seconds to wait before the executor is asked to repeat the same step.
 REPEAT_SECONDS = 1.0
 # Seconds without a response of the container engine, after which a task has failed. Managers then
-# replace it on another node, as they do when a stock engine is away.
+# replace it on another node, as they do when a Docker Engine is away.
 ENGINE_SECONDS_MAX = 30.0
 ENGINE_UNAVAILABLE = "the container engine of this node does not answer"
 # A sweep also finds what an engine has created after its client had given up.

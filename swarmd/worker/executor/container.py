@@ -1,7 +1,7 @@
 """Builds the engine request that creates a task's container. Pure functions.
 
-Names, labels and all fields are those of a stock worker, so that tools for swarm containers find
-these, too.
+Names, labels and all fields are those of a Docker Engine worker, so that tools for swarm containers
+find these, too.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ def host_config(
 
 
 def _mounts(spec: api.ContainerSpec, files: Iterable[Json]) -> list[Json]:
-    """Return all mounts. As on a stock node, a file hides earlier files and mounts at its path."""
+    """Return all mounts. As in Docker Engine, a file hides earlier files and mounts at its path."""
     by_path = {normpath(file["Target"]): file for file in files}
     visible = (mount for mount in spec.mounts if normpath(mount.target) not in by_path)
     return [*map(mount_request, visible), *by_path.values()]

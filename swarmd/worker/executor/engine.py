@@ -124,7 +124,7 @@ class EngineExecutor:
                         changed(id)
 
     async def check(self, task: api.Task) -> None:
-        """Refuse tasks that only a stock swarm engine can run, and tasks whose templates fail.
+        """Refuse tasks that need Docker Engine's own swarm mode, and tasks whose templates fail.
 
         While no engine responds, refuse every task, so that managers run it on another node. Raises
         `TaskFailed` with the reason.

@@ -222,8 +222,8 @@ def _multihomed_sysctls(host: Json) -> Json:
 def network_request(network: api.Network) -> Json:
     """Return the body of POST /networks/create.
 
-    As on a stock worker, options and addresses are those that the manager allocated, not the
-    spec's.
+    As on a Docker Engine worker, options and addresses are those that the manager allocated, not
+    the spec's.
     """
     spec, ipam = network.spec, network.ipam
     body: Json = {

@@ -2,7 +2,7 @@
 
 Labels alone prove nothing: an image can carry any label, and `docker commit` copies those of a
 task. So the executor keeps a record of each container. Where there is none (the state directory
-was lost, or a stock engine made the container), it goes by the name, which no image can set.
+was lost, or a Docker Engine made the container), it goes by the name, which no image can set.
 """
 
 from __future__ import annotations

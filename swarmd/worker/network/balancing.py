@@ -117,9 +117,10 @@ def published_ports(
 ) -> dict[HostPort, list[Target]]:
     """Return the ports that the host should pass to the router, each with its targets, if any.
 
-    A task on another node is reached at its ingress address and the published port, as stock nodes
-    expect. No two of the ports overlap. A host-mode port keeps its place against a mesh port that
-    is published later, and during an update a narrower mesh port wins over a wider one.
+    A task on another node is reached at its ingress address and the published port, as Docker
+    Engine nodes expect. No two of the ports overlap. A host-mode port keeps its place against a
+    mesh port that is published later, and during an update a narrower mesh port wins over a wider
+    one.
     """
     mesh: dict[HostPort, list[Target]] = {}
     for overlay in overlays:

@@ -1,9 +1,9 @@
-"""The ESP states and policies of encrypted networks, compatible with stock engines. No I/O.
+"""The ESP states and policies of encrypted networks, compatible with Docker Engines. No I/O.
 
-Stock engines select the packets to encrypt by a firewall mark. We select them by a source port that
-only the VXLAN devices of encrypted networks use, and block that port towards every host that has no
-state. So no packet leaves in plain text, even after the firewall was flushed. Receivers ignore the
-source port. The rest follows libnetwork's drivers/overlay/encryption.go.
+Docker Engines select the packets to encrypt by a firewall mark. We select them by a source port
+that only the VXLAN devices of encrypted networks use, and block that port towards every host that
+has no state. So no packet leaves in plain text, even after the firewall was flushed. Receivers
+ignore the source port. The rest follows libnetwork's drivers/overlay/encryption.go.
 """
 
 from __future__ import annotations

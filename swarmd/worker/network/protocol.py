@@ -59,7 +59,7 @@ def socket_path(run_dir: Path) -> Path:
 
 
 def mac_of(address: IPv4Address) -> str:
-    """Return the MAC that the stock overlay driver gives an address: 02:42 and its four bytes."""
+    """Return the MAC of an overlay address, as in Docker Engine: 02:42 and its four bytes."""
     return "02:42:" + address.packed.hex(":")
 
 
@@ -164,7 +164,7 @@ class NodeConfig(Struct, frozen=True):
     gossip_keys: tuple[NetworkKey, ...] = ()  # subsystem networking:gossip, in any order
     ipsec_keys: tuple[NetworkKey, ...] = ()  # subsystem networking:ipsec, in any order
     managers: tuple[IPv4Address, ...] = ()  # through which gossip is joined
-    # Further nodes to contact. A stock engine that found no manager's port waits for a minute.
+    # Further nodes to contact. A Docker Engine that found no manager's port waits for a minute.
     peers: tuple[IPv4Address, ...] = ()
     # The service keeps an attachment that is dropped here for as long as a task still uses it.
     attachments: tuple[NodeAttachment, ...] = ()

@@ -53,7 +53,7 @@ class Overlay(Struct, frozen=True):
 
 
 def container_mtu(network: Network) -> int:
-    """Return the MTU of a container's interface, as the stock overlay driver computes it."""
+    """Return the MTU of a container's interface, as Docker Engine's overlay driver computes it."""
     mtu = network.underlay_mtu - _VXLAN_OVERHEAD_BYTES
     return (mtu - _ESP_OVERHEAD_BYTES) // 4 * 4 if network.encrypted else mtu
 

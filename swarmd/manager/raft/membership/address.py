@@ -37,8 +37,8 @@ RETRY = Backoff(base_seconds=1.0, cap_seconds=60.0)
 class AddressTaken(AlreadyExists):
     """An operator wants an address that belongs to another member.
 
-    Stock managers do not check which manager responds there: messages for both would reach only one
-    of them.
+    SwarmKit managers do not check which manager responds there: messages for both would reach only
+    one of them.
     """
 
     def __init__(self, addr: str, node_id: str) -> None:

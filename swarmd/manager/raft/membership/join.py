@@ -16,7 +16,7 @@ from swarmd.rpc.peer import Metadata, RpcClient
 
 log = logging.getLogger(__name__)
 
-# Timeout of a call in seconds. The leader dials back and waits for the commit, for which stock
+# Timeout of a call in seconds. The leader dials back and waits for the commit, for which SwarmKit
 # managers allow 5 s and two election timeouts.
 JOIN_SECONDS = 25.0
 # Pauses in seconds between attempts; together longer than an election among swarmd managers. After

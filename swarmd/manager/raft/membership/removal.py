@@ -1,6 +1,6 @@
 """Decides whether this manager was removed from the Raft group, when other members say so.
 
-Stock managers stop at once when any manager says that they were removed. But a manager that was
+SwarmKit managers stop at once when any manager says that they were removed. But a manager that was
 started with `--force-new-cluster` says it to everybody, and the others may be a healthy majority.
 """
 
@@ -72,11 +72,11 @@ class OwnRemoval:
 
 
 async def remove_demoted(raft: RaftNode, leader: Callable[[], Awaitable[RpcClient]]) -> None:
-    """Ask a stock leader to remove Raft members whose nodes are workers, until cancelled.
+    """Ask a Docker Engine leader to remove Raft members whose nodes are workers, until cancelled.
 
     A demotion first removes the member, and then changes the node's role. In between the node may
-    ask to join again with its old certificate, for example after a restart. A stock leader accepts
-    that and never removes the member again; swarmd leaders do.
+    ask to join again with its old certificate, for example after a restart. A Docker Engine leader
+    accepts that and never removes the member again; swarmd leaders do.
     """
     while True:
         await asyncio.sleep(RECHECK_SECONDS)

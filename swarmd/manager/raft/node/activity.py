@@ -50,7 +50,7 @@ class PeerActivity:
         return is_new
 
     def recent(self, raft_id: int) -> bool:
-        """True if the member has responded recently: within a stock manager's election timeout."""
+        """True if the member has responded recently: within SwarmKit's election timeout."""
         heard = self._heard.get(raft_id)
         return heard is not None and self._now - heard < STOCK_ELECTION
 

@@ -151,7 +151,7 @@ class RaftNode:
 
     @property
     def fast(self) -> bool:
-        """True while a lost leader is replaced faster than among stock managers: see `timers`."""
+        """True while a lost leader is replaced faster than in SwarmKit: see `timers`."""
         return self._lead != NONE and self._timers.fast
 
     def leaderless_ticks(self) -> int:

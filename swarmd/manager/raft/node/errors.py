@@ -30,7 +30,7 @@ class LogBehind(SwarmError):
 
 
 class NotMember(SwarmError):
-    """This member was removed. Stock managers stop on exactly this code and text."""
+    """This member was removed. SwarmKit managers stop on exactly this code and text."""
 
     code = Code.NOT_FOUND
 
@@ -41,7 +41,7 @@ class NotMember(SwarmError):
 class RequestTooLarge(SwarmError):
     """A change over 1.5 MiB, too large for one log entry.
 
-    Stock managers use the same code and text.
+    SwarmKit managers use the same code and text.
     """
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class NodeStopped(SwarmError):
 
 
 class ChangeRefused(SwarmError):
-    """A committed configuration change was invalid; the text is that of stock managers."""
+    """A committed configuration change was invalid; the text is that of SwarmKit managers."""
 
 
 class QuorumAtRisk(FailedPrecondition):

@@ -1,7 +1,7 @@
 """`--force-new-cluster`: turn one member's log into that of a cluster with this member alone.
 
 Node id and certificates stay. Entries that were not committed are dropped. New committed entries
-remove all earlier members, so the change is part of the log's history and a stock engine can read
+remove all earlier members, so the change is part of the log's history and a Docker Engine can read
 it. Removed raft ids are never used again: the other managers have to join again.
 
 The member itself continues under a new raft id. Members of the old group that return still address

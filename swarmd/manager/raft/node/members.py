@@ -12,7 +12,7 @@ from swarmd.api import raftpb
 
 
 def raft_member(raft_id: int, node_id: str, addr: str) -> api.RaftMember:
-    """Return a member in the form that stock managers marshal: the empty status is written, too."""
+    """Return a member in the form that SwarmKit marshals: the empty status is written, too."""
     member = api.RaftMember(raft_id=raft_id, node_id=node_id, addr=addr)
     member.status.SetInParent()
     return member
@@ -98,7 +98,7 @@ class Members:
     def apply(self, change: raftpb.ConfChange) -> str | None:
         """Apply a committed change as far as it is valid; return an error text for its proposer.
 
-        Stock managers do the same: only the proposer learns that a change was invalid.
+        SwarmKit managers do the same: only the proposer learns that a change was invalid.
         """
         raft_id = change.node_id
         if change.type == raftpb.ConfChangeRemoveNode:

@@ -24,7 +24,7 @@ from swarmd.manager.raft.node.members import raft_member
 from swarmd.manager.raft.node.proposals import Proposal
 from swarmd.manager.raft.node.readindex import Confirmation
 
-# Timeout of a leadership transfer in seconds, as in stock managers: 5 s and two election timeouts.
+# Timeout of a leadership transfer in seconds, as in SwarmKit: 5 s and two election timeouts.
 # After it, `transfer` raises `DeadlineExceeded`.
 TRANSFER_SECONDS = 25.0
 

@@ -19,7 +19,7 @@ _ACTION_TAG = b"\x12"
 
 
 class RequestIds:
-    """Numbers for proposals and configuration changes, built as stock managers build them.
+    """Numbers for proposals and configuration changes, built as SwarmKit managers build them.
 
     The first number has 16 zero bits, 40 bits of the clock in milliseconds and 8 bits for counting.
     Each further one is larger by one. A number only has to differ from those of other proposals

@@ -29,7 +29,7 @@ _SECONDS = metrics.stock_histogram(
     "swarm_raft_snapshot_latency_seconds", "Time to make and write a snapshot of the store"
 )
 
-# Bytes of log entries after which a snapshot is taken, whatever the number of entries. (Stock
+# Bytes of log entries after which a snapshot is taken, whatever the number of entries. (SwarmKit
 # managers only count entries. Ours are large, because they hold the writes of many callers, and
 # would fill disk and memory. A start applies them again: 5 MB take a quarter of a second.) A
 # snapshot costs time in proportion to the state, so the log must also be this many times as large
@@ -169,8 +169,8 @@ class Snapshotter:
     def member_moved(self, index: int) -> None:
         """Plan a snapshot that replaces the log up to entry `index`, which changes an address.
 
-        A new stock manager that is sent the earlier entries applies the leader's old address, and
-        sends its responses there. So it would never get the entry with the new one.
+        A new SwarmKit manager that is sent the earlier entries applies the leader's old address,
+        and sends its responses there. So it would never get the entry with the new one.
         """
         self._move_index = index
 

@@ -1,14 +1,14 @@
-"""Election and heartbeat timeouts: those of stock managers, or shorter where that is safe. Pure.
+"""Election and heartbeat timeouts: those of SwarmKit managers, or shorter where that is safe. Pure.
 
-Stock managers send a heartbeat every second, and wait at least ten seconds without one before an
+SwarmKit managers send a heartbeat every second, and wait at least ten seconds without one before an
 election. (A second is one tick of the cluster's settings and ten ticks of the Raft core.) Only the
 leader decides whether its group is faster. Swarmd members put a mark on their responses to it; a
-member that responds without one is a stock manager. While the other members without the stock ones
-are a majority of the group, the leader marks its messages "fast". A follower uses the shorter
-timeout only while the last message of a leader had that mark. A stock leader sends no marks and
-gets none, so under it all timing is stock.
+member that responds without one is a SwarmKit manager. While the other members without the SwarmKit
+ones are a majority of the group, the leader marks its messages "fast". A follower uses the shorter
+timeout only while the last message of a leader had that mark. A Docker Engine leader sends no marks
+and gets none, so under it all timing is SwarmKit's.
 
-The marks travel in the field `rejectHint`, which stock managers do not read in these messages.
+The marks travel in the field `rejectHint`, which SwarmKit managers do not read in these messages.
 docs/decisions/0007-fast-failover.md shows why this disturbs no healthy leader.
 """
 
@@ -25,7 +25,7 @@ PARTS = 10  # ticks of the core per tick of the settings
 STOCK_ELECTION, STOCK_HEARTBEAT = 10 * PARTS, PARTS
 FAST_ELECTION, FAST_HEARTBEAT = PARTS, PARTS // 5
 STOCK = Timing(STOCK_ELECTION, STOCK_HEARTBEAT)
-# A leader must hear from its quorum within the stock timeout (10 s) in fast groups, too: a short
+# A leader must hear from its quorum within SwarmKit's timeout (10 s) in fast groups, too: a short
 # pause of the followers is no reason to resign.
 QUICK_LEADER = Timing(STOCK_ELECTION, FAST_HEARTBEAT)
 # Followers start an election 1.1 to 1.4 s after the last heartbeat. Earlier, the other members
@@ -35,17 +35,18 @@ FAST_FOLLOWER = Timing(FAST_ELECTION, FAST_HEARTBEAT, (PARTS + 1, PARTS + 4), (3
 # How long a leader sends fast heartbeats in a group that is not fast, in core ticks (3 s): after it
 # was fast, until all followers know; after its election or a join, so that members catch up sooner.
 EAGER_TICKS = 3 * PARTS
-# Maximum time without any leader, in core ticks (60 s). After that a member returns to stock
+# Maximum time without any leader, in core ticks (60 s). After that a member returns to SwarmKit
 # timing, because the group may have changed.
 LEADERLESS_TICKS_MAX = 60 * PARTS
 # Maximum delay of a heartbeat, in core ticks (2 s). After that a follower counts the leader as
-# unreachable, although with stock timing it does not start an election yet.
+# unreachable, although with SwarmKit timing it does not start an election yet.
 LATE_TICKS_MAX = 2 * PARTS
 # Number of intervals between heartbeats that a follower remembers. It expects the next heartbeat
-# after the longest of them, because a stock leader may be configured to send fewer heartbeats.
+# after the longest of them, because a Docker Engine leader may be configured to send fewer
+# heartbeats.
 INTERVALS_KEPT = 3
 
-# The marks. Any other value means nothing, such as the 0 that stock managers send.
+# The marks. Any other value means nothing, such as the 0 that SwarmKit managers send.
 HELLO = 0x73776D31  # "I know these marks"
 FAST = 0x73776D32  # leader to follower: "use the shorter timeout"
 # The messages that make a member follow their sender.
@@ -55,13 +56,13 @@ LEADER_WAIT_TICKS_MAX = 10
 
 
 class RaftTimers:
-    """Chooses a member's timeouts: shorter ones than stock if enough members support them."""
+    """Chooses a member's timeouts: shorter ones than SwarmKit's if enough members support them."""
 
     def __init__(self, allowed: bool) -> None:
-        """`allowed`: support shorter timeouts than stock, and tell the other members so."""
+        """`allowed`: support shorter timeouts than SwarmKit's, and tell the other members so."""
         self._allowed = allowed
         self._stock: set[int] = set()  # as leader: members whose last response had no mark
-        self._enough = False  # as leader: the others could replace it without a stock vote
+        self._enough = False  # as leader: the others could replace it without a SwarmKit vote
         self._voters: Collection[int] = ()  # as leader: the voters at the last look
         self._eager = 0  # as leader: for so many ticks it sends fast heartbeats
         # The last message of a leader was marked "fast". True at first: when a whole group starts,
@@ -116,8 +117,8 @@ class RaftTimers:
         """As leader, decide whether enough voters support shorter timeouts.
 
         One that has not answered yet counts as if it did. Otherwise the group would be slow in the
-        first moments of every leader. If it is a stock member that is cut off, the guess is wrong,
-        and a pause of 2 s can depose the leader (decision 0007).
+        first moments of every leader. If it is a SwarmKit member that is cut off, the guess is
+        wrong, and a pause of 2 s can depose the leader (decision 0007).
         """
         others = sum(id != self._leader and id not in self._stock for id in voters)
         self._enough = self._allowed and others >= majority(len(voters))

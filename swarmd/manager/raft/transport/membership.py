@@ -75,11 +75,11 @@ class RaftMembershipService:
         A repeated call does no harm: a member keeps its id, and gets the new address. If there is
         no leader, that address is used immediately, and the member list follows later.
 
-        The caller itself must respond at the address. Stock managers accept a response from any
+        The caller itself must respond at the address. SwarmKit managers accept a response from any
         manager: if a new manager names the address of another one, they add a voter that can never
         be reached.
 
-        Raises the stock errors, and `PermissionDenied` for a node that is no manager by its stored
+        Raises SwarmKit's errors, and `PermissionDenied` for a node that is no manager by its stored
         role: a demoted node keeps its old certificate for a while. Raises `FailedPrecondition` for
         a new member that names the managers it knows, if one is missing.
         """
@@ -141,7 +141,7 @@ class RaftMembershipService:
     async def leave(self, request: api.LeaveRequest, peer: Peer) -> api.LeaveResponse:
         """Remove a member, if the others keep a quorum.
 
-        Raises `SwarmError` otherwise, or if this is not the leader: code Unknown, as in stock
+        Raises `SwarmError` otherwise, or if this is not the leader: code Unknown, as in SwarmKit
         managers.
         """
         if not self._node.id:

@@ -13,7 +13,8 @@ from collections import deque
 
 from swarmd.api import raftpb
 
-APPEND_BYTES_MAX = 65535  # maximum bytes of entries in one message, as in etcd and stock managers
+# Maximum bytes of entries in one message, as in etcd and SwarmKit managers.
+APPEND_BYTES_MAX = 65535
 
 
 class Outbox:

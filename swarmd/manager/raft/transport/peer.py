@@ -1,6 +1,6 @@
 """The connection to one peer: its queue, and the task that sends the queued messages.
 
-Messages are sent one after another, each as a call of its own, as stock managers do. Waiting
+Messages are sent one after another, each as a call of its own, as SwarmKit managers do. Waiting
 messages are joined where possible (`outbox`). Only snapshots are sent at the same time as other
 messages: heartbeats after a big one would be late, and the order does not matter to Raft.
 """

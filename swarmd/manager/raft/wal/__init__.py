@@ -1,4 +1,4 @@
-"""The files of the Raft log: segments and snapshots in the format of stock managers."""
+"""The files of the Raft log: segments and snapshots in the format of SwarmKit managers."""
 
 from swarmd.manager.raft.wal.disk import LoadedState, RaftDisk
 from swarmd.manager.raft.wal.errors import DiskDamaged, DiskFailed

@@ -1,7 +1,7 @@
 """A Raft member's directory: encrypted log and snapshots.
 
-Swarmd and stock engines can read each other's files, with the data encryption key. All calls block;
-use them from one thread, except `write_snapshot`, which may run beside the others.
+Swarmd and Docker Engines can read each other's files, with the data encryption key. All calls
+block; use them from one thread, except `write_snapshot`, which may run beside the others.
 
 See docs/reference/protocol.md#log-on-disk.
 """

@@ -74,7 +74,7 @@ class Files:
         path.mkdir(mode=_PRIVATE_DIR, parents=True, exist_ok=True)
 
     def lock(self, fd: int) -> bool:
-        """Take the lock a stock engine takes on a segment; False when another holds it.
+        """Take the lock a Docker Engine takes on a segment; False when another holds it.
 
         That is an open-file-description write lock over the whole file, so it follows the
         file through renames and ends with the descriptor. Where the kernel lacks it: flock.

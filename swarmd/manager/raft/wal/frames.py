@@ -113,7 +113,7 @@ class SnapshotMark(Struct, frozen=True):
     term: int
 
     def encode(self, conf_state: raftpb.ConfState | None = None) -> bytes:
-        """Encode the mark as stock engines do.
+        """Encode the mark as Docker Engines do.
 
         `conf_state` exists since Engine 23; older ones ignore it.
         """

@@ -101,7 +101,7 @@ def read_segment(
 
 
 def repaired_by_stock(segment: Path) -> bool:
-    """True if a stock engine has cut an interrupted write off `segment`. It then keeps a copy.
+    """True if a Docker Engine has cut an interrupted write off `segment`. It then keeps a copy.
 
     Such a segment has no reserved space any more, so the file grows with every write.
     """

@@ -1,4 +1,4 @@
-"""Snapshot files in the stock format: one .snap each, {1: crc32c, 2: raftpb.Snapshot}.
+"""Snapshot files in SwarmKit's format: one .snap each, {1: crc32c, 2: raftpb.Snapshot}.
 
 The data of the snapshot was encrypted before. A file gets its final name only when it is complete
 and durable, so a file with such a name that does not verify is damaged.
@@ -76,7 +76,7 @@ class SnapshotFiles:
             raise DiskDamaged(str(name.path), None, f"not a snapshot: {error}") from error
 
     def set_aside(self, name: SnapshotName) -> None:
-        """Rename a damaged file to `.broken`, as stock does, so that it is not tried again."""
+        """Rename a damaged file to `.broken`, as SwarmKit does, so that it is not tried again."""
         self._files.rename(name.path, name.path.with_name(name.path.name + ".broken"))
         self._files.sync_dir(self._directory)
 

@@ -1,4 +1,4 @@
-"""The write-ahead log: segments in the stock format, appended and synced.
+"""The write-ahead log: segments in SwarmKit's format, appended and synced.
 
 Entries are already encrypted; this module handles order, checksums and durability. Only one thread
 at a time may use a `Wal`. After the first failed write or sync it accepts nothing more.
@@ -377,7 +377,7 @@ def _is_set(state: raftpb.HardState) -> bool:
 
 
 def _state_bytes(state: raftpb.HardState) -> bytes:
-    """Marshal a hard state with every field, even if zero, as stock engines do."""
+    """Marshal a hard state with every field, even if zero, as Docker Engines do."""
     full = raftpb.HardState(term=state.term, vote=state.vote, commit=state.commit)
     return full.SerializeToString()
 
