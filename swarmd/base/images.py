@@ -103,7 +103,7 @@ def registry_of(text: str) -> str | None:
     """Return the registry to which nodes send an image's login, or None if `text` is invalid.
 
     `text` is an image reference, such as "registry.example:5000/web:1". The result is
-    "HOST[:PORT]".
+    "HOST[:PORT]", or "docker.io/HOST" if a Docker Hub path begins with a host name.
     """
     reference = parse(text)
     if reference is None:

@@ -98,7 +98,10 @@ def dependencies_of(labels: Mapping[str, str]) -> list[Dependency]:
 
 
 def dependency_labels(dependencies: Iterable[Dependency]) -> dict[str, str]:
-    """Return the service labels that say `dependencies`."""
+    """Return the service labels that store `dependencies`, or {} if there are none.
+
+    The value of `DEPENDS_ON_LABEL` is a comma-separated list of `SERVICE[:CONDITION][:optional]`.
+    """
     text = ",".join(sorted(map(str, dependencies)))
     return {DEPENDS_ON_LABEL: text} if text else {}
 
@@ -170,7 +173,10 @@ def share_an_address(first: list[str], second: list[str]) -> bool:
 
 
 def privilege_labels(privileges: Mapping[str, Any]) -> dict[str, str]:
-    """Return the container labels for `privileges`, which has the form of `privileges_of`."""
+    """Return the container labels for `privileges`, which has the form of `privileges_of`.
+
+    Each key is "swarmd.NAME". Values other than strings are stored as JSON; empty ones are omitted.
+    """
     return {
         f"swarmd.{name}": value if isinstance(value, str) else json.dumps(value, sort_keys=True)
         for name, value in privileges.items()

@@ -8,7 +8,7 @@ Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
 
 def parse_cidr(text: str) -> Interface | None:
-    """Return address and prefix length, or None for other text (netmasks, bare addresses)."""
+    """Parse "10.0.0.2/24" like Go's `net.ParseCIDR`. Returns None for any other form."""
     address, slash, bits = text.partition("/")
     if not slash or not (bits.isascii() and bits.isdigit()) or "%" in address:
         return None

@@ -13,7 +13,10 @@ _PART = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
 
 
 def parse_duration(text: str) -> int:
-    """Return the nanoseconds of `1h30m`, `1.5s`, `-20ms`. Raises ValueError with Go's text."""
+    """Return the nanoseconds of `1h30m`, `1.5s`, `-20ms`. Raises ValueError with Go's text.
+
+    Follows Go's `time.ParseDuration`.
+    """
     body = text[1:] if text[:1] in ("+", "-") else text
     if body == "0":
         return 0

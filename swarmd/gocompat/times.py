@@ -45,14 +45,20 @@ def _second_text(seconds: int) -> str:
 
 
 def show_time(seconds: int, nanos: int = 0) -> str:
-    """Write a time since the epoch in UTC, without trailing zeros in the fraction."""
+    """Write a time since the epoch in UTC, without trailing zeros in the fraction.
+
+    The format is Go's `time.RFC3339Nano`, such as "2026-11-21T16:36:31.12Z".
+    """
     carried, nanos = divmod(nanos, SECOND)  # a worker can report any numbers
     text = _second_text(seconds + carried)
     return f"{text}.{nanos:09d}".rstrip("0") + "Z" if nanos else text + "Z"
 
 
 def show_local_time(nanos: int) -> str:
-    """Write nanoseconds since the epoch in the local time zone, with all nine digits."""
+    """Write nanoseconds since the epoch in the local time zone, with all nine digits.
+
+    The result looks like "2026-11-21T17:36:31.120000000+01:00".
+    """
     seconds, rest = divmod(nanos, SECOND)
     instant = datetime.fromtimestamp(seconds, UTC).astimezone()
     zone = instant.strftime("%z")

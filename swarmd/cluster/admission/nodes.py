@@ -25,7 +25,11 @@ _DURATION = re.compile(r"(\d{1,9})([smh])", re.ASCII)
 
 
 def labels_of(token_id: str, grant: Grant) -> dict[str, str]:
-    """Return the labels for the spec of a node that joins with this token."""
+    """Return the labels for the spec of a node that joins with this token.
+
+    These are the token's own labels and `TOKEN_LABEL` with its id. If the token sets them,
+    `HOSTNAME_LABEL` and `EPHEMERAL_LABEL` (a duration such as "300s") are added.
+    """
     labels = {**grant.labels, TOKEN_LABEL: token_id}
     if grant.hostname:
         labels[HOSTNAME_LABEL] = grant.hostname

@@ -100,7 +100,7 @@ def parse_address(text: str) -> Address | None:
 
 @lru_cache(maxsize=16)
 def parse_pools(pools: tuple[str, ...]) -> tuple[IPv4Network, ...]:
-    """Read the cluster's default pools. Entries that are not IPv4 networks are left out."""
+    """Parse the default pools, such as "10.0.0.0/8". Only IPv4 networks are returned."""
     found = []
     for text in pools:
         try:

@@ -88,7 +88,10 @@ def _shortened(text: str, bytes_max: int) -> str:
 
 
 def decode(line: bytes) -> dict[str, Any] | None:
-    """Return the fields of a line, including its hash; None if the line was changed."""
+    """Return the fields of a line, including its hash; None if the line was changed.
+
+    The result is the line's JSON object. It has at least "Number", "Previous" and "Hash".
+    """
     digest, _, body = line.rstrip(b"\n").partition(b" ")
     if sha256(body).hexdigest().encode() != digest:
         return None

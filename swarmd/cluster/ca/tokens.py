@@ -52,7 +52,11 @@ def _digest_text(root_pem: bytes) -> str:
 
 
 def parse_token(text: str) -> JoinToken:
-    """Split a token into its parts. Raises `InvalidJoinToken`."""
+    """Split a token into its parts. Raises `InvalidJoinToken`.
+
+    The usual form is "SWMTKN-1-DIGEST-SECRET", as in SwarmKit's ca/config.go. DIGEST is the SHA-256
+    of the root certificates in base 36.
+    """
     parts = text.split("-")
     if len(parts) < 4 or parts[0] != PREFIX:
         raise InvalidJoinToken

@@ -14,7 +14,7 @@ PREFIX = "SWMKEY-1-"
 
 
 def format_unlock_key(key: bytes) -> str:
-    """Return an unlock key as text: the prefix and standard base64 without padding."""
+    """Return an unlock key as `docker swarm unlock-key` shows it: "SWMKEY-1-", unpadded base64."""
     return PREFIX + base64.b64encode(key).decode().rstrip("=")
 
 

@@ -109,7 +109,11 @@ def deadline_text(deadline: float) -> str:
 
 
 def parse_deadline(labels: Mapping[str, str]) -> float | None:
-    """Return the deadline in a node's labels, as for `deadline_text`. Raises ValueError."""
+    """Return the drain deadline in a node's labels as seconds since the epoch, or None.
+
+    The label is a time such as "2030-01-31T18:00:00Z", or `NO_DEADLINE`, which gives infinity.
+    Raises `ValueError` for any other text.
+    """
     text = labels.get(DRAIN_LABEL)
     if text is None:
         return None

@@ -249,7 +249,8 @@ def _may_leave_unplaced(
     """True if the update may continue although its new `task` has no node.
 
     Two conditions must hold. First, as many slots have a node as before the update, which shows
-    that the service already lacked capacity. Second, the new spec must fit on some node.
+    that the service already lacked capacity. Second, nothing indicates that the new spec
+    fits on no node.
     """
     placed = sum(any(map(uses_node, tasks)) for tasks in slots.values())
     if placed < min(rollout.placed_before, len(slots)):

@@ -138,8 +138,8 @@ def nodes_with_port_conflict(bindings: Bindings, service: api.Service, volume: s
 def task_labels(bindings: Bindings, service: api.Service, task: api.Task) -> dict[str, str]:
     """Return the labels that tell a node what to check before it starts the assigned `task`.
 
-    The keys are `EXCLUSIVE_VOLUMES_LABEL` and `EXISTING_VOLUMES_LABEL`. Each value lists volume
-    names, which `labelled_volumes` reads.
+    The keys are `EXCLUSIVE_VOLUMES_LABEL` and `EXISTING_VOLUMES_LABEL`. Each value is a
+    comma-separated list of volume names. A label without names is omitted.
     """
     local = [v for v in bindings.volumes_of(task) if not bindings.is_shared(v, task.node_id)]
     may_overlap = service.spec.update.order == api.UpdateConfig.UpdateOrder.START_FIRST

@@ -99,7 +99,10 @@ def host_config(
     ports: Iterable[api.PortConfig],
     files: Iterable[Json],
 ) -> Json:
-    """Return the HostConfig part of the request: resources, mounts, ports, privileges."""
+    """Return the HostConfig part of the request: resources, mounts, ports, privileges.
+
+    The keys are those of `HostConfig` in the Docker Engine API's `POST /containers/create`.
+    """
     config: Json = {
         **_resources(task, spec),
         "GroupAdd": list(spec.groups),
@@ -188,7 +191,7 @@ def _health(check: api.HealthConfig) -> Json:
 
 
 def mount_request(mount: api.Mount) -> Json:
-    """Convert a mount of the task's spec to the engine's format."""
+    """Convert a mount of the task's spec to an item of the Engine API's `HostConfig.Mounts`."""
     out: Json = {
         "Type": api.Mount.Type.Name(mount.type).lower(),
         "Source": mount.source,

@@ -166,7 +166,11 @@ def bound_numbers(ports: Iterable[HostPort], former: Mapping[str, int]) -> dict[
 def router_ports(
     layout: Layout, ports: Iterable[HostPort], numbers: Mapping[str, int]
 ) -> dict[HostPort, Target]:
-    """Return where the host passes each published port; `numbers` are from `bound_numbers`."""
+    """Return where the host passes each published port; `numbers` are from `bound_numbers`.
+
+    Each value is an (address, port) of the router. A port that is bound to one address is omitted
+    until `numbers` has an entry for it.
+    """
     found = {}
     for port in ports:
         if port.address is None:

@@ -610,9 +610,8 @@ async def test_everything_is_reported_again_in_a_new_session(world: World) -> No
         gone = change(a_task("t2"), remove=True)
         second.assignments[0].queue.put_nowait(assigned(COMPLETE, "", "1", change(a_task("t3"))))
         assert states(await second.reports.get()) == {"t3": S.REJECTED}
-        assert (
-            len(world.agent.assigned) == 1
-        )  # a complete set removes tasks that it does not contain
+        # A complete set removes tasks that it does not contain.
+        assert len(world.agent.assigned) == 1
         second.assignments[0].queue.put_nowait(assigned(INCREMENTAL, "1", "2", gone))
         abort_session(second)
         third = await world.next_session()
