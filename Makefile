@@ -166,7 +166,7 @@ ui: ## Build the web UI from its TypeScript (node, npm)
 	cd swarmd/ui && node_modules/.bin/esbuild src/page.ts src/page.css --bundle --format=esm --target=es2022 --outdir=static --log-level=warning
 	cd swarmd/ui && sha256sum src/*.ts src/*.css static/page.* > built.sha256
 
-bench: setup ## Measure a small swarm, then one and three managers, against stock engines (root, dockerd, about 50 minutes)
+bench: setup ## Measure a small swarm, then one and three managers, against Docker Engine (root, dockerd, about 50 minutes)
 	$(BIN)/python -m compileall -q swarmd
 	$(BIN)/python -m bench.everyday
 	$(BIN)/python -m bench.manager
