@@ -219,6 +219,8 @@ class EngineAPI:
         return await self.context.fair_share.run(call.principal.name, self._serve(route, call))
 
     async def _serve(self, route: Route, call: RestCall) -> web.StreamResponse:
+        if call.principal.role is not Role.ADMIN and call.request.transport is None:
+            raise ConnectionResetError("connection lost")  # while it waited for the event loop
         async with self._writes.turn(call):
             return await route(await authorize(self.context, call), call)
 

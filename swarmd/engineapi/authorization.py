@@ -28,6 +28,7 @@ from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.errors import HTTPError, bad_request
+from swarmd.engineapi.fairshare import unless_abandoned
 from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, ObjectKind, find
 from swarmd.engineapi.permissions import Permission, rule_of
 
@@ -95,14 +96,19 @@ class WriteQueue:
     @asynccontextmanager
     async def turn(self, call: RestCall) -> AsyncIterator[None]:
         """Wait for the client's earlier writes. Reads, shells and other roles do not wait."""
-        rule = rule_of(call.request)
-        is_write = rule.permission is Permission.DEPLOY and call.request.method != "GET"
-        if call.principal.role is not Role.DEPLOYER or not is_write or rule.streams:
+        if call.principal.role is not Role.DEPLOYER or not _is_write(call):
             yield
             return
         await call.body()  # first, so that a stalled upload does not block the user's other writes
-        async with self._locks.setdefault(call.principal.name, asyncio.Lock()):
+        lock = self._locks.setdefault(call.principal.name, asyncio.Lock())
+        async with unless_abandoned(call.request, lock):
             yield
+
+
+def _is_write(call: RestCall) -> bool:
+    rule = rule_of(call.request)
+    is_change = rule.permission is Permission.DEPLOY and call.request.method != "GET"
+    return is_change and not rule.streams
 
 
 async def authorize(context: Context, call: RestCall) -> Context:
@@ -204,6 +210,8 @@ class RestrictedClient(ControlClient):
         share = self._context.fair_share
         calls = share.reads if method.startswith(_READS) else share.writes
         turn = calls.turn(self._principal.name)
+        if not _is_write(self._call):  # a write that has begun is completed
+            turn = unless_abandoned(self._call.request, turn)
         async with nullcontext() if method in _READS_AT_NODES else turn:
             response = await super().unary(method, request)
         self._redact(response)

@@ -10,12 +10,15 @@ import asyncio
 import time
 import types
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
+from aiohttp import web
+
 from swarmd.base.ratelimit import TokenBucket
+from swarmd.http.hijack import when_lost
 
 BURST_MILLISECONDS = 50
 MILLISECONDS_PER_SECOND = 500
@@ -25,6 +28,25 @@ ROUND_TRIP_MILLISECONDS = 50
 CALL_MILLISECONDS_MAX = 1000
 
 T = TypeVar("T")
+
+
+@asynccontextmanager
+async def unless_abandoned(
+    request: web.BaseRequest, turn: AbstractAsyncContextManager[Any]
+) -> AsyncIterator[None]:
+    """Enter `turn`, but end the request if its connection is lost before that.
+
+    The client may have given up, or its user was revoked. The block is not interrupted, because the
+    leader would go on with a call all the same. Raises `ConnectionResetError`, or cancels the task.
+    """
+    task = asyncio.current_task()
+    assert task is not None
+    if request.transport is None:
+        raise ConnectionResetError("connection lost")
+    async with AsyncExitStack() as stack:
+        with when_lost(request, task.cancel):
+            await stack.enter_async_context(turn)
+        yield
 
 
 class _Turns:

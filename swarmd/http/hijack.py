@@ -66,7 +66,7 @@ class Handler(web.RequestHandler):
         """Who is at the other end, in the application's terms; None until that is known."""
         self.request: web.BaseRequest | None = None
         """The request that is being answered."""
-        self.lost_callbacks: list[Callable[[], None]] = []
+        self.lost_callbacks: list[Callable[[], object]] = []
         self._held: bytes | None = None
         self._body_left = 0
         self._received_at = float("-inf")
@@ -243,7 +243,7 @@ class Hijacked(web.StreamResponse):
 
 
 @contextlib.contextmanager
-def when_lost(request: web.BaseRequest, callback: Callable[[], None]) -> Iterator[None]:
+def when_lost(request: web.BaseRequest, callback: Callable[[], object]) -> Iterator[None]:
     """Call `callback` when the client's connection is lost during the `with` block."""
     handler = request.protocol
     callbacks = handler.lost_callbacks if isinstance(handler, Handler) else []

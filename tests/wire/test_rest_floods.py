@@ -1,0 +1,89 @@
+"""What the many requests of one viewer or deployer can cost a manager."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarmd import api
+from swarmd.base.labels import NAMESPACE_LABEL
+from tests.harness.waiting import eventually
+from tests.wire.users_kit import Connection, Credentials, Manager, a_swarm
+
+
+class SlowLeader:
+    """A manager with the deployer `ci`. Calls of the method `held` wait until `gate` is set."""
+
+    def __init__(self, manager: Manager, user: Credentials) -> None:
+        self.manager, self.user = manager, user
+        self.held, self.calls, self.gate = "", 0, asyncio.Event()
+        self.requests: list[asyncio.Task[Any]] = []  # of the user, once they are authenticated
+        self._unary, self._run = manager.backend.client.unary, manager.api.context.fair_share.run
+
+    async def unary(self, method: str, request: Any, **options: Any) -> Any:
+        if method == f"Control/{self.held}":
+            self.calls += 1
+            await self.gate.wait()
+        return await self._unary(method, request, **options)
+
+    def run(self, user: str, request: Any) -> Any:
+        if (task := asyncio.current_task()) and task not in self.requests:
+            self.requests.append(task)
+        return self._run(user, request)
+
+    async def send(self, line: str, body: str = "", header: str = "") -> Connection:
+        """Send a request on a new connection, and return when the manager has taken it up."""
+        connection, before = await self.manager.connect(self.user), len(self.requests)
+        length = header or f"Content-Length: {len(body)}"
+        head = (f"{line} HTTP/1.1", "Host: api", "Content-Type: application/json", length)
+        connection.writer.write("\r\n".join([*head, "", body]).encode())
+        await eventually(lambda: len(self.requests) > before)
+        return connection
+
+    async def wait_pending(self, count: int) -> None:
+        await eventually(lambda: sum(not task.done() for task in self.requests) == count)
+
+
+@pytest.fixture
+async def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SlowLeader]:
+    async with a_swarm(tmp_path) as swarm:
+        manager = await swarm.manager()
+        made = SlowLeader(manager, await manager.user("ci", "deployer", Stacks=["a"]))
+        monkeypatch.setattr(manager.backend.client, "unary", made.unary)
+        monkeypatch.setattr(manager.api.context.fair_share, "run", made.run)
+        yield made
+
+
+async def status_of(connection: Connection) -> int:
+    return int((await connection.reader.readline()).split()[1])
+
+
+async def test_queued_writes_of_a_revoked_user_are_not_made(leader: SlowLeader) -> None:
+    leader.held, connections = "CreateSecret", []
+    for number in range(4):
+        spec = {"Name": f"a_{number}", "Labels": {NAMESPACE_LABEL: "a"}, "Data": "eA=="}
+        connections.append(await leader.send("POST /secrets/create", json.dumps(spec)))
+        await eventually(lambda: leader.calls)
+    await leader.manager.call("DELETE", "/swarmd/users/ci")
+    for connection in connections:
+        await connection.ended()
+    leader.gate.set()
+    await leader.wait_pending(0)
+    assert leader.manager.backend.read(lambda view: view.count(api.Secret)) == 1
+
+
+async def test_no_read_waits_behind_abandoned_ones(leader: SlowLeader) -> None:
+    leader.held = "ListTasks"
+    for _ in range(4):
+        connection = await leader.send("GET /tasks")
+        await eventually(lambda: leader.calls)
+        connection.writer.transport.abort()
+    await leader.wait_pending(1)  # the one at the leader keeps its turn
+    leader.gate.set()
+    assert await status_of(await leader.send("GET /tasks")) == 200
+    assert leader.calls == 2
