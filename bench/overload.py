@@ -76,6 +76,7 @@ REQUESTS: dict[str, tuple[str, str, Any, int]] = {
     "task lists": ("GET", "/tasks", None, 200),
     "service lists": ("GET", "/services?status=true", None, 200),
     "task filters": ("GET", _filtered("/tasks", "name"), None, 200),
+    "shells in no task": ("POST", "/swarmd/tasks/none/exec", None, 404),
 }
 
 

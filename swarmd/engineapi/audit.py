@@ -28,6 +28,7 @@ from swarmd.engineapi.call import AuditNotes, Subject, notes_of, subject_of
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.engineactions import EngineAction, engine_action
 from swarmd.engineapi.errors import HTTPError, status_and_message, unavailable
+from swarmd.engineapi.fairshare import unless_abandoned
 from swarmd.engineapi.lookups import CONFIG, NETWORK, NODE, SECRET, SERVICE, TASK, ObjectKind, find
 from swarmd.engineapi.permissions import rule_of
 from swarmd.http import hijack
@@ -132,7 +133,7 @@ class Auditor:
             raise
         except Forbidden as error:
             status = error.status
-            await self._find_subject(pending)
+            await self._context.fair_share.run(_client(request).name, self._find_subject(pending))
             raise
         except (HTTPError, SwarmError) as error:
             status, _ = status_and_message(error)
@@ -185,8 +186,12 @@ class Auditor:
         notes, text = notes_of(pending.request), pending.request.match_info.get("id")
         kind = _STORED.get(pending.action.partition("-")[0])
         if notes.subject is None and text and kind is not None and pending.engine is None:
+            turn = self._context.fair_share.reads.turn(_client(pending.request).name)
             with suppress(HTTPError, SwarmError, TimeoutError, ValueError):
-                async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
+                async with (
+                    unless_abandoned(pending.request, turn),
+                    asyncio.timeout(LOOKUP_TIMEOUT_SECONDS),
+                ):
                     notes.subject = subject_of(await find(self._context.control(), kind, text))
 
     def add_ui_refusal(self, request: web.BaseRequest, error: HTTPError) -> None:

@@ -222,7 +222,7 @@ class RestrictedClient(ControlClient):
 
         A task also must be one that the client could have started: a shell in it has its rights.
         """
-        found = await find(self._control, kind, text)
+        found = await find(self, kind, text)
         if isinstance(found, api.Task):
             self._call.subject = Subject("task", found.id, task_name(found))
             spec = api.ServiceSpec(annotations=found.service_annotations, task=found.spec)

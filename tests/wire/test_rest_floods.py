@@ -87,3 +87,18 @@ async def test_no_read_waits_behind_abandoned_ones(leader: SlowLeader) -> None:
     leader.gate.set()
     assert await status_of(await leader.send("GET /tasks")) == 200
     assert leader.calls == 2
+
+
+@pytest.mark.parametrize(("role", "status"), [("viewer", 403), ("deployer", 404)])
+async def test_look_ups_for_refused_requests_take_turns(
+    leader: SlowLeader, monkeypatch: pytest.MonkeyPatch, role: str, status: int
+) -> None:
+    monkeypatch.setattr("swarmd.engineapi.audit.LOOKUP_TIMEOUT_SECONDS", 3600)
+    leader.held = "ListTasks"
+    if role == "viewer":
+        leader.user = await leader.manager.user("ann", role)
+    connections = [await leader.send("POST /swarmd/tasks/none/exec") for _ in range(4)]
+    await eventually(lambda: leader.calls)
+    assert leader.calls == 1
+    leader.gate.set()
+    assert [await status_of(connection) for connection in connections] == [status] * 4
