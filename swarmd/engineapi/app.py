@@ -62,6 +62,7 @@ from swarmd.http.server import add_versioned_route
 logger = logging.getLogger("engineapi")
 
 _VERSIONED = re.compile(r"(?:/v([0-9.]+)(?=/))?(.*)", re.DOTALL)
+_TOO_MUCH_DATA = "too many large requests and responses of {} are in progress: send fewer at a time"
 _TABLES: tuple[Table, ...] = (
     nodes.ROUTES,
     swarm.ROUTES,
@@ -215,17 +216,35 @@ class EngineAPI:
             )
         call = RestCall(request, path, version, self._replies)
         if call.principal.role is Role.ADMIN:
-            return await self._serve(route, call)
-        return await self.context.fair_share.run(call.principal.name, self._serve(route, call))
+            return await route(self.context, call)
+        return await self.context.fair_share.run(call.principal.name, self._serve_user(route, call))
 
-    async def _serve(self, route: Route, call: RestCall) -> web.StreamResponse:
-        if call.principal.role is not Role.ADMIN and call.request.transport is None:
+    async def _serve_user(self, route: Route, call: RestCall) -> web.StreamResponse:
+        """Serve a viewer or a deployer, within its rights and its share of the memory."""
+        request, user, share = call.request, call.principal.name, self.context.fair_share
+        if request.transport is None:
             raise ConnectionResetError("connection lost")  # while it waited for the event loop
+        if not share.reserve(user, _body_bytes_max(request)):
+            raise HTTPError(429, _TOO_MUCH_DATA.format(user))
         async with self._writes.turn(call):
-            return await route(await authorize(self.context, call), call)
+            response = await route(await authorize(self.context, call), call)
+        if response.prepared or share.reserve(user, response.content_length or 0):
+            return response
+        if request.method == "GET":
+            return call.replies.error(429, _TOO_MUCH_DATA.format(user))
+        return call.replies.empty(response.status)  # an error would deny a change that was made
 
     async def _try_probe(self) -> None:
         try:
             await self.probe()
         except HTTPError as error:
             logger.debug("engine does not answer: %s", error.message)
+
+
+def _body_bytes_max(request: web.Request) -> int:
+    """Return how much memory the body of a request can take. It may be chunked or compressed."""
+    if not request.body_exists:
+        return 0
+    if request.content_length is None or "Content-Encoding" in request.headers:
+        return BODY_BYTES_MAX
+    return min(request.content_length, BODY_BYTES_MAX)

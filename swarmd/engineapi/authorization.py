@@ -112,13 +112,11 @@ def _is_write(call: RestCall) -> bool:
 
 
 async def authorize(context: Context, call: RestCall) -> Context:
-    """Return the context in which the route may serve `call`. Raises `Forbidden`.
+    """Return the context in which the route may serve a viewer or deployer. Raises `Forbidden`.
 
     If the route has a `Rule.target`, `call.ident` is then the id of the object that was checked.
     """
     principal, rule = call.principal, rule_of(call.request)
-    if principal.role is Role.ADMIN:
-        return context
     if rule.permission is Permission.ADMIN:
         # On this error, `docker inspect NAME` moves from containers to services, tasks and nodes.
         require_admin(call, f"{call.request.method} {call.path} is not supported for this role")

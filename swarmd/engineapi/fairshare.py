@@ -2,6 +2,7 @@
 
 Raft runs in the same event loop as the REST API. However many requests these users send, they get
 half of its time, and only one read and one write are at the leader at a time. Users take turns.
+The memory for the bodies of their requests and responses is limited for each user.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 import types
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -19,6 +21,7 @@ from aiohttp import web
 
 from swarmd.base.ratelimit import TokenBucket
 from swarmd.http.hijack import when_lost
+from swarmd.http.server import SMALL_BODY_BYTES
 
 BURST_MILLISECONDS = 50
 MILLISECONDS_PER_SECOND = 500
@@ -26,6 +29,8 @@ MILLISECONDS_PER_SECOND = 500
 # beyond that counts as work of the leader, up to the maximum: the leader may have been lost.
 ROUND_TRIP_MILLISECONDS = 50
 CALL_MILLISECONDS_MAX = 1000
+# A user whose unfinished requests and unread responses have this size gets no further large one.
+USER_BYTES_MAX = 32 << 20
 
 T = TypeVar("T")
 
@@ -92,6 +97,22 @@ class FairShare:
         self._steps = _Turns()
         # Kept separate, so that a write that waits for a quorum does not delay reads.
         self.reads, self.writes = LeaderCalls(), LeaderCalls()
+        self._bytes: Counter[str] = Counter()  # by user
+
+    def reserve(self, user: str, size: int) -> bool:
+        """Count a body of `size` bytes until the current request's response has been sent.
+
+        Returns False, and counts nothing, if the user has `USER_BYTES_MAX` already.
+        """
+        if size <= SMALL_BODY_BYTES:
+            return True
+        if self._bytes[user] >= USER_BYTES_MAX:
+            return False
+        task = asyncio.current_task()  # aiohttp has one for each request
+        assert task is not None
+        self._bytes[user] += size
+        task.add_done_callback(lambda _: self._bytes.subtract({user: size}))
+        return True
 
     @types.coroutine
     def run(self, user: str, request: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:

@@ -16,6 +16,9 @@ SHUTDOWN_SECONDS = 1.0
 CANCEL_TIMEOUT_SECONDS = 10.0
 # Maximum seconds for a client to read each MiB of a complete response. Then it is disconnected.
 WRITE_TIMEOUT_SECONDS = 30.0
+# Each connection may hold a body of this size. aiohttp keeps the last request and response of a
+# connection until the next ones, so larger ones are released on purpose.
+SMALL_BODY_BYTES = 128 << 10
 
 RequestHandler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
@@ -92,8 +95,12 @@ async def _respond(handle: RequestHandler, request: web.BaseRequest) -> web.Stre
     finally:
         connection.request = None
         connection.release()
+    if request.content.total_bytes > SMALL_BODY_BYTES and not response.prepared:
+        response.force_close()
     if isinstance(response, web.Response) and (size := response.content_length):
         await _write_in_time(request, response, WRITE_TIMEOUT_SECONDS * (1 + (size >> 20)))
+        if size > SMALL_BODY_BYTES:
+            response.body = None
     return response
 
 

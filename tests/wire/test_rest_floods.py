@@ -102,3 +102,27 @@ async def test_look_ups_for_refused_requests_take_turns(
     assert leader.calls == 1
     leader.gate.set()
     assert [await status_of(connection) for connection in connections] == [status] * 4
+
+
+@pytest.mark.parametrize("header", [f"Content-Length: {4 << 20}", "Transfer-Encoding: chunked"])
+async def test_large_requests_of_a_user_are_limited(leader: SlowLeader, header: str) -> None:
+    uploads = [await leader.send("POST /configs/create", header=header) for _ in range(9)]
+    assert await asyncio.wait_for(status_of(uploads[-1]), 20) == 429
+    assert await status_of(await leader.send("GET /configs")) == 200
+    for upload in uploads:
+        upload.writer.transport.abort()
+    await leader.wait_pending(0)
+    assert await status_of(await leader.send("POST /configs/create", "x" * (1 << 20))) == 400
+
+
+async def test_unread_responses_of_a_user_are_limited(leader: SlowLeader) -> None:
+    for number in range(36):
+        labels = {"text": "x" * (1 << 20)}
+        spec = {"annotations": {"name": f"c{number}", "labels": labels}}
+        leader.manager.backend.client.harness.add(api.Config(id=f"c{number}", spec=spec))
+    unread = await leader.send("GET /configs")
+    assert await status_of(unread) == 200
+    assert await status_of(await leader.send("GET /configs/c0")) == 429
+    unread.writer.transport.abort()
+    await leader.wait_pending(0)
+    assert await status_of(await leader.send("GET /configs/c0")) == 200
