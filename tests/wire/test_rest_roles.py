@@ -431,7 +431,6 @@ ESCAPES: list[tuple[Json, str]] = [
     (privileged("attachment", "x"), "role:admin"),
     (inside(Labels={NAMESPACE_LABEL: "b"}), "stack:b"),
     ({"labels": {"swarmd.tomorrow": "x"}}, "role:admin"),
-    ({"labels": {"swarmd.depends-on": "a_db,b_web:healthy"}}, "service:b_web"),
     ({"labels": {"swarmd.volume-group": "a_db,b_data"}}, "volume:b_data"),
     ({"labels": {"swarmd.volume-group": "a_{{.Task.Slot}}"}}, "role:admin"),
     (inside(CapabilityAdd=["cap_sys_admin"]), "capability:SYS_ADMIN"),
@@ -487,7 +486,7 @@ HARMLESS: list[Json] = [
     logging_to("json-file", **{"max-size": "1m"}),
     inside(Env=['A={{index .Service.Labels "a"}}', 'B={"a": {"b": 1}}'], Groups=["docker", "44"]),
     logging_to("json-file", tag="{{.ImageName}}/{{.Name}}"),
-    {"labels": {"swarmd.depends-on": "a_b_web", "traefik.enable": "true"}},
+    {"labels": {"swarmd.depends-on": "a_db,b_web:healthy", "traefik.enable": "true"}},
     {"labels": {"swarmd.volume-binding": "off", "swarmd.client-address": "false"}},
     inside(Labels={"swarmd.stop-delay": "15s"}),
     mounting(

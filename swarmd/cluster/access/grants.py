@@ -28,7 +28,6 @@ _KINDS = {
     "port": (r"\d{1,5}(-\d{1,5})?", "NUMBER[-NUMBER]"),
     "privilege": ("|".join(PRIVILEGES), "|".join(PRIVILEGES)),
     "secret": _NAME,
-    "service": _NAME,
     "socket": ("viewer", "viewer"),
     "sysctl": _NAME,
     "volume": _NAME,

@@ -211,7 +211,6 @@ class _Checker:
         container = spec.task.container
         yield from self.labels(spec.annotations.labels, ALLOWED_LABELS["service"])
         yield from self.labels(container.labels, ALLOWED_LABELS["container"])
-        yield from self.dependencies()
         yield from self.volume_group()
         # Nodes get secrets and configs by id, so the names in the references do not count.
         for secret in container.secrets:
@@ -313,12 +312,6 @@ class _Checker:
                 yield Need(ADMIN, f"the label {key} is reserved")
         if (stack := found.get(NAMESPACE_LABEL, self._stack)) not in self._principal.stacks:
             yield Need(f"stack:{stack}", f"a label {NAMESPACE_LABEL} names the stack {stack}")
-
-    def dependencies(self) -> Iterator[Need]:
-        for entry in self._annotations.labels.get(labels.DEPENDS_ON_LABEL, "").split(","):
-            name = entry.partition(":")[0].strip()
-            if name and not self._stack_by_name(name):
-                yield Need(f"service:{name}", f"it depends on the service {name}")
 
     def dns_names(self, spec: api.ServiceSpec) -> Iterator[Need]:
         """Check for DNS names that could capture the queries of other owners' services.
