@@ -42,12 +42,13 @@ def test_a_refused_handshake_is_named_on_both_sides(lan: Lan) -> None:
         assert f"TLS handshake with the manager at {manager.ip}:2377 fails" in joined.stderr
         assert "TLS handshake" in warnings(worker)
         wait_until("the worker names the reason", lambda: REASON in warnings(worker))
-        shown = warnings(manager)
-        assert f"{worker.ip} ({REASON}" in shown and f"{stranger.ip} " not in shown
+        wait_until("the manager names it", lambda: f"{worker.ip} ({REASON}" in warnings(manager))
+        assert f"{stranger.ip} " not in warnings(manager)
 
         manager.stop()
         options = ("--engine", "none", "--state-dir", str(manager.state_dir))
         with Swarmd("m", lan=lan, args=options) as mended:
             wait_until("the join ends", lambda: mended.node_states().get("w") == "Ready", 60)
+            wait_until("the worker knows of its session", lambda: "TLS" not in warnings(worker))
             worker.run([sys.executable, "-c", PROBE, manager.ip])  # as a container there might
             assert "TLS" not in warnings(worker) + warnings(mended)

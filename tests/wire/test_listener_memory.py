@@ -61,8 +61,9 @@ async def test_a_worker_that_reads_no_responses_is_disconnected(way: str) -> Non
         reader, writer = await raw_connection(at.entry.port, at.worker)
         calls = (h2peer.call(stream, "Dispatcher/Assignments") for stream in range(1, 64, 2))
         writer.write(h2peer.HELLO + b"".join(calls))  # it never opens its window
-        with contextlib.closing(writer), contextlib.suppress(OSError):
-            await asyncio.wait_for(reader.read(), 30)
+        async with asyncio.timeout(60):  # outside, because a TimeoutError is an OSError
+            with contextlib.closing(writer), contextlib.suppress(OSError):
+                await reader.read()
         await eventually(lambda: not calls_in_progress(at.leader))
 
 
