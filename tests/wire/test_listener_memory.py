@@ -100,7 +100,7 @@ async def test_a_busy_worker_is_slowed_down_and_stays_connected(way: str) -> Non
         async with asyncio.TaskGroup() as group:
             for size in sizes:
                 group.create_task(client.client_stream("LogBroker/PublishLogs", messages(size)))
-            await eventually(lambda: received >= 20)
+            await eventually(lambda: received >= 13)  # all that fit if the largest come first
             for _ in range(50):
                 await client.unary("Dispatcher/Heartbeat", HEARTBEAT)
             reading.set()
