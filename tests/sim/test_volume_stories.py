@@ -45,9 +45,11 @@ class Story:
     def errors(self) -> list[str]:
         return [task.status.err for task in self.tasks(State.PENDING)]
 
-    async def create(self, name: str, seconds: float, replicas: int = 1, on: str = "") -> None:
+    async def create(
+        self, name: str, seconds: float, replicas: int = 1, on: str = "", volume: str = "data"
+    ) -> None:
         spec = a_service(name, replicas).spec
-        spec.task.container.mounts.add(type="VOLUME", source="data", target="/data")
+        spec.task.container.mounts.add(type="VOLUME", source=volume, target="/data")
         spec.task.placement.constraints.extend([f"node.hostname=={on}"] if on else [])
         await self.swarm.control.create_service(api.CreateServiceRequest(spec=spec), None)
         await asyncio.sleep(seconds)
@@ -143,6 +145,20 @@ def test_service_returns_to_its_copy_after_scaling_out_and_in(event: str, seed: 
         assert [copy.node_id for copy in copies if copy.is_bound] == [home]
 
     play(script, seed=seed)
+
+
+def test_scaling_down_keeps_the_slots_whose_volumes_a_new_deploy_gets() -> None:
+    async def script(story: Story) -> None:
+        await story.create("db", 10, replicas=3, volume="data-{{.Task.Slot}}")
+        [first] = (task for task in story.tasks(State.RUNNING) if task.slot == 1)
+        await story.swarm.lose(story.swarm.workers[first.node_id])
+        await asyncio.sleep(20)
+        await story.update("db", 10, replicas=2)
+        await story.swarm.connect(story.swarm.workers[first.node_id])
+        await asyncio.sleep(20)
+        assert sorted(task.slot for task in story.tasks(State.RUNNING)) == [1, 2]
+
+    play(script)
 
 
 def test_operator_chooses_among_the_copies_of_former_replicas() -> None:

@@ -81,6 +81,7 @@ def new_move(view: View, id: str, request: api.MoveVolumeRequest) -> Transfer:
                 f"{slot_name(task)} uses volume {volume}, but is a job or is not bound to it. "
                 "Wait for it to finish, or scale its service to 0"
             )
+        _refuse_slot_gaps(bindings, task.service_id)
     taken = {copy.node_id for name in volumes for copy in bindings.get(name).copies}
     if request.target_id in taken:
         raise FailedPrecondition(
@@ -317,6 +318,22 @@ def _stops(view: View, tasks: Sequence[api.Task], transfer: Transfer) -> Iterato
             stopped = edit(task)
             stopped.desired_state = api.TaskState.REMOVE
             yield Update(stopped)
+
+
+def _refuse_slot_gaps(bindings: Bindings, service_id: str) -> None:
+    """Refuse to stop a task whose replacement could get a lower slot, and so another volume.
+
+    Such gaps remain from scaling down under a Docker Engine leader, or without binding.
+    """
+    service = bindings.view.get(api.Service, service_id)
+    if service is None or is_job(service) or not bindings.binds_slots(service):
+        return
+    tasks = filter(is_wanted, bindings.view.by(api.Task, "service", service_id))
+    if (highest := max((task.slot for task in tasks), default=0)) > concurrency(service.spec):
+        raise FailedPrecondition(
+            f"{service.spec.annotations.name} has unused slots below slot {highest}, so a task "
+            f"could start again with the volume of another slot. Scale it to {highest} first"
+        )
 
 
 def _refuse_busy(view: View, volumes: Sequence[str]) -> None:

@@ -36,7 +36,8 @@ def reconcile(
     `purge`: delete the tasks of slots that are no longer needed, also those of nodes that are down.
     SwarmKit managers do so whenever the service itself was changed.
     """
-    if strays := volumerules.strays(Bindings(changes.view), changes.service):
+    bindings = Bindings(changes.view)
+    if strays := volumerules.strays(bindings, changes.service):
         changes.desire(strays, _State.REMOVE)  # The next plan fills a slot if none is left.
         return rollout.observe(changes, progress)
     live, dead = _slots(changes.service, tasks)
@@ -54,7 +55,11 @@ def reconcile(
                 changes.desire([task], _State.REMOVE)
         kept = live
     else:
-        kept = _keep(live, wanted)
+        if bindings.binds_slots(changes.service):
+            # New tasks fill the lowest slots. With a gap, they would get another replica's data.
+            kept = dict(list(live.items())[:wanted])
+        else:
+            kept = _keep(live, wanted)
         # The newest task decides: once it is marked for removal, its slot is free.
         surplus = sorted((t for t in tasks if t.slot not in kept), key=created_at, reverse=True)
         changes.desire(surplus, _State.REMOVE)

@@ -64,6 +64,11 @@ class Bindings:
         service = self.view.get(api.Service, task.service_id)
         return [] if service is None else self.bound_volumes(service, task.spec, task.slot)
 
+    def binds_slots(self, service: api.Service) -> bool:
+        """True if each slot of a service has a bound volume of its own."""
+        first, common = (self.bound_volumes(service, service.spec.task, slot) for slot in (1, 0))
+        return first != common and self.is_enabled
+
     def get(self, volume: str) -> Binding:
         """Return the binding of a volume, without the copies that hold no data."""
         stored = BINDINGS.get(self.view, binding_key(volume)) or Binding(volume)

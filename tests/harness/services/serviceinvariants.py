@@ -211,7 +211,12 @@ class Invariants:
             kept = [one for one in view.by(api.Task, "service", service.id) if is_wanted(one)]
             running = {one.slot for one in kept if one.status.state == _State.RUNNING}
             idle = any(one.slot not in running and self._is_old(one) for one in kept)
-            if idle and len({one.slot for one in kept}) <= service.spec.replicated.replicas:
+            if len({one.slot for one in kept}) > service.spec.replicated.replicas:
+                return
+            if any(".Task.Slot" in mount.source for mount in task.spec.container.mounts):
+                if any(one.slot > task.slot for one in kept):
+                    raise Broken(f"task {task.id} has left a gap among slots with volumes")
+            elif idle:
                 raise Broken(f"task {task.id} was removed before those that do not run")
             return
         if self._is_old(service) and (is_lost(node) or self._is_old(node)):

@@ -14,7 +14,7 @@ from swarmctl.stack import compose
 from swarmctl.stack.convert import convert
 from swarmd import api
 from swarmd.base.errors import Conflict, FailedPrecondition
-from swarmd.cluster.controllers import volumes
+from swarmd.cluster.controllers import transfers, volumes
 from swarmd.cluster.controllers.binder import VolumeBinder
 from swarmd.cluster.controllers.bindingreaper import KEEP_SECONDS, BindingReaper
 from swarmd.cluster.model import templating
@@ -542,6 +542,22 @@ def test_release_of_a_lost_node_keeps_the_copies_on_other_nodes() -> None:
     swarm.lose("c")
     swarm.release("v")
     assert [copy.node_id for copy in volumes.inventory(swarm.store.view())["v"]] == ["b"]
+
+
+def test_move_is_refused_if_the_task_would_return_in_another_slot() -> None:
+    swarm, db = Swarm(), service("db", "v{{.Task.Slot}}")
+    for node in map(swarm.node, "ab"):
+        node.description.engine.labels["swarmd.version"] = "1"
+        node.description.engine.engine_version = "26.1.5"
+        swarm.write(node)
+    [task] = tasks_on(db, "a")
+    task.slot, task.status.state = 2, State.RUNNING
+    swarm.write(db)
+    swarm.write(task)
+    swarm.settle()
+    request = api.MoveVolumeRequest(volume="v2", target_id="b")
+    with pytest.raises(FailedPrecondition, match="Scale it to 2 first"):
+        transfers.new_move(swarm.store.view(), "id", request)
 
 
 def test_setting_of_the_swarm_frees_a_waiting_task() -> None:
