@@ -163,7 +163,13 @@ def release(view: View, volume: str, target: api.Node | None) -> tuple[Binding, 
     """
     bindings = Bindings(view)
     binding, target_id = bindings.get(volume), target.id if target else ""
-    undecided = _undecided(view, volume, target_id)
+    undecided = []
+    for name, ids in sorted(_unbound_services(bindings, volume).items()):
+        if len(ids) == 1:
+            implied = Copy(ids[0], bindings.hostname(volume, ids[0]), (name,))
+            binding = _with_copy(binding, implied)
+        elif target_id in ids:
+            undecided.append(name)
     others = [copy for copy in binding.copies if copy.node_id != target_id and not undecided]
     idle = [copy for copy in others if not _is_in_use(view, volume, copy)]
     released = [copy for copy in idle if bindings.node_state(copy.node_id) != "ready"] or idle
@@ -185,17 +191,26 @@ def release(view: View, volume: str, target: api.Node | None) -> tuple[Binding, 
     return changed, released
 
 
-def _undecided(view: View, volume: str, node_id: str) -> list[str]:
-    """Return the names of the services that may have their data in several copies, as on a node."""
-    bindings = Bindings(view)
+def _with_copy(binding: Binding, new: Copy) -> Binding:
+    """Add a copy to a binding, or only its services if the binding has a copy on that node."""
+    copies = {copy.node_id: copy for copy in binding.copies}
+    if old := copies.get(new.node_id):
+        new = replace(old, services=(*old.services, *new.services))
+    return replace(binding, copies=tuple((copies | {new.node_id: new}).values()))
+
+
+def _unbound_services(bindings: Bindings, volume: str) -> dict[str, list[str]]:
+    """Return, by name, the users that have no copy yet, and the nodes that may have their data."""
+    view, binding = bindings.view, bindings.get(volume)
     users = [(service, 0) for service in bindings.users_of(volume)]
     for task, requirement in waiting_tasks(view):
         if requirement.volume == volume and (service := view.get(api.Service, task.service_id)):
             users.append((service, task.slot))
-    found = (
-        (service, volumerules.locate(bindings, volume, service, slot)) for service, slot in users
-    )
-    return sorted({s.spec.annotations.name for s, ids in found if len(ids) > 1 and node_id in ids})
+    # Once other services are bound, a release is about their copies, not about those of replicas.
+    found = {} if binding.copies else {name: list(ids) for name, ids in binding.scaled_out.items()}
+    for service, slot in users:
+        found[service.spec.annotations.name] = volumerules.locate(bindings, volume, service, slot)
+    return {name: ids for name, ids in found.items() if not binding.node_of(name)}
 
 
 def _is_in_use(view: View, volume: str, copy: Copy) -> bool:

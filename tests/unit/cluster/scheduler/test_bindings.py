@@ -535,6 +535,30 @@ def test_operator_chooses_among_several_copies() -> None:
     assert swarm.places("x") == "c"
 
 
+@pytest.mark.parametrize(("choice", "place"), [("", "a"), ("c", "c")])
+@pytest.mark.parametrize("failed_on", ["", "b"])
+def test_release_frees_a_task_that_waits_before_its_volume_was_bound(
+    failed_on: str, choice: str, place: str
+) -> None:
+    swarm, db = Swarm(b="data"), service("db", "data")
+    swarm.lose("b")
+    for old in tasks_on(db, failed_on):
+        old.id, old.status.state, old.desired_state = "db-0", State.FAILED, State.SHUTDOWN
+        swarm.write(old)
+    assert swarm.deploy(db) == f"{failed_on}-"
+    swarm.release("data", choice)
+    assert swarm.places("db") == failed_on + place
+
+
+@pytest.mark.parametrize("choice", "ab")
+def test_release_chooses_the_copy_that_replicas_return_to(choice: str) -> None:
+    swarm = Swarm()
+    assert swarm.deploy(service("db", "data", replicas=2)) == "ab"
+    swarm.release("data", choice)
+    swarm.remove("db")
+    assert swarm.deploy(service("db", "data")) == choice
+
+
 def test_release_of_a_lost_node_keeps_the_copies_on_other_nodes() -> None:
     swarm = Swarm()
     assert swarm.deploy(service("x", "v", on="b"), service("y", "v", on="c")) == "bc"
