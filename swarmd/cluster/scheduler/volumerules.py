@@ -55,7 +55,10 @@ def requirement_of(
         return Requirement(volume, frozenset(), reason, advice)
     if apart := [name for name in located if located[name] != nodes]:
         places = (_where(bindings, name, located[name][0]) for name in (volume, apart[0]))
-        advice = "Bind both to one node with `swarmctl volume release VOLUME --node NODE`"
+        advice = (
+            "Bring them to one node with `swarmctl volume move VOLUME NODE`. To continue without "
+            "the data of one, run `swarmctl volume release VOLUME`"
+        )
         return Requirement(volume, frozenset(), " but ".join(places), advice)
     return _on_node(bindings, volume, nodes[0])
 
@@ -198,6 +201,8 @@ def _on_node(bindings: Bindings, volume: str, node_id: str) -> Requirement:
         advice = f"If the host has joined again, run `{release} --node NODE`"
     else:
         advice = "The task starts when that node can run it"
+    if state in ("ready", "paused", "drained"):
+        advice += f", or after `swarmctl volume move {volume} NODE`"
     advice += f". To continue without the data there, run `{release}`"
     return Requirement(volume, frozenset([node_id]), reason, advice)
 

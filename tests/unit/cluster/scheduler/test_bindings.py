@@ -515,6 +515,14 @@ def test_waiting_task_names_volume_node_and_ways_out_until_it_is_released() -> N
         swarm.release("data")
 
 
+def test_waiting_task_names_the_move_before_the_release_while_the_data_can_be_read() -> None:
+    swarm = with_db_on_c()
+    swarm.deploy(service("app", "files", on="b"))
+    assert swarm.deploy(service("db", "data", on="a"), service("both", "data", "files")) == "--"
+    for error in map(swarm.error, ("db", "both")):
+        assert error.index("swarmctl volume move") < error.index("without the data")
+
+
 def test_host_that_joins_anew_gets_its_volume_only_from_the_operator() -> None:
     swarm, again = with_db_on_c(), a_node("d")
     swarm.delete(api.Node, "c")
