@@ -38,7 +38,7 @@ LISTED_MAX = 900  # names of 255 characters fit into one message
 PROGRESS_BYTES = 16 << 20
 
 _ANONYMOUS = re.compile(r"[0-9a-f]{64}")
-_STOPPED = ("created", "configured", "exited", "stopped", "dead")
+_STOPPED = ("created", "configured", "exited", "stopped", "removing", "dead")
 _Action = api.VolumeOperation.Action
 
 
