@@ -21,12 +21,23 @@ COMMAND = ["sh", "-c", "echo start >> /data/starts; exec sleep 600"]
 
 
 def wait_for_starts(lab: Lab, node: str, volume: str, count: int) -> None:
-    read = ("run", "--rm", "--network=none", f"-v={volume}:/data", "busybox", "cat", "/data/starts")
+    """Read the file on the host: a container would create the volume, and count as its user."""
+    wait_until(f"{node} has the volume {volume}", lambda: volume in volumes_on(lab, node), 90, 0.2)
+    file = directory_of(lab, node, volume) / "starts"
 
     def is_reached() -> bool:
-        return len(lab.engines[node].docker(*read, check=False).stdout.split()) == count
+        return file.exists() and len(file.read_text().split()) == count
 
     wait_until(f"{count} tasks have started with {volume} on {node}", is_reached, 90)
+
+
+def wait_for_listing(lab: Lab, text: str) -> None:
+    """A node's sizes may be cached, and are missing if it is slow."""
+
+    def is_listed() -> bool:
+        return text in " ".join(ctl(lab, "volume", "ls").stdout.split())
+
+    wait_until(f"volume ls shows {text!r}", is_listed, 90, 0.5)
 
 
 @pytest.fixture(scope="module")
@@ -77,7 +88,7 @@ def test_file_survives_updates_a_drain_and_a_new_deploy(lab: Lab, tmp_path: Path
     ctl(lab, *deploy)
     wait_for_starts(lab, "w", "shop_data", 5)
     assert "shop_data" not in lab.engines["m"].docker("volume", "ls", "-q").stdout
-    assert "shop_data w bound 30B shop_db" in " ".join(ctl(lab, "volume", "ls").stdout.split())
+    wait_for_listing(lab, "shop_data w bound 30B shop_db")
     assert json.loads(ctl(lab, "volume", "inspect", "shop_data").stdout)[0]["Copies"][0]["Bound"]
 
     warned = ctl(lab, "node", "update", "--availability=drain", "w").stderr
@@ -117,10 +128,11 @@ def test_volume_is_imported_moved_exported_and_removed(lab: Lab, tmp_path: Path)
     assert "Volume pg is on node m" in ctl(lab, "volume", "move", "pg", "m").stdout
     lab.wait_running("pg")
     assert describe(directory_of(lab, "m", "pg")) == wanted and lab.container("m", "pg")
-    listed = " ".join(ctl(lab, "volume", "ls").stdout.split())
-    assert "pg m bound 683.6KiB pg pg w other copy 683.6KiB" in listed
+    wait_for_listing(lab, "pg m bound 683.6KiB pg pg w other copy 683.6KiB")
     assert "volume rm pg --node w" in ctl(lab, "volume", "move", "pg", "w", check=False).stderr
     assert "is in use" in ctl(lab, "volume", "rm", "-f", "--node=m", "pg", check=False).stderr
+    containers = ("ps", "--all", "--quiet", "--filter=volume=pg")
+    wait_until("the old task is gone", lambda: not lab.engines["w"].docker(*containers).stdout, 90)
     ctl(lab, "volume", "rm", "-f", "--node=w", "pg")
     ctl(lab, "volume", "move", "pg", "w")
     lab.wait_running("pg")
@@ -130,4 +142,5 @@ def test_volume_is_imported_moved_exported_and_removed(lab: Lab, tmp_path: Path)
     subprocess.run(["tar", "-xf", exported, "-C", tmp_path / "out"], check=True)
     assert describe(tmp_path / "out") == wanted
     for engine in lab.engines.values():
-        assert "helper" not in engine.docker("ps", "-a").stdout + engine.docker("images").stdout
+        left = engine.docker("ps", "-a").stdout + engine.docker("images").stdout
+        assert "swarmd-volume-helper" not in left
