@@ -26,9 +26,15 @@ def swarmctl(node: DaemonProcess) -> list[str]:
 
 
 def ctl(lab: Lab, *args: str, check: bool = True, at: str = "") -> CompletedProcess[str]:
-    """Run swarmctl against the manager `at`, or against the first one."""
+    """Run swarmctl against the manager `at`, or against the first one.
+
+    An update is repeated if a node's report or a rollout has changed its object at that moment.
+    """
     node = lab.nodes[at] if at else lab.manager
-    done = node.run([*swarmctl(node), *args], False, 240)
+    for _ in range(3):
+        done = node.run([*swarmctl(node), *args], False, 240)
+        if "update out of sequence" not in done.stderr:
+            break
     assert not check or done.returncode == 0, done.stdout + done.stderr
     return done
 
