@@ -72,7 +72,8 @@ def test_upgrade_binds_the_volume_of_a_running_task_and_a_restore_keeps_it(tmp_p
         w.stop()
         m.ctl("backup", "create", "--no-encryption", str(tmp_path / "backup"))
         m.ctl("leave", "--force")
-        m.ctl("backup", "restore", f"--advertise-addr={m.ip}", str(tmp_path / "backup"))
+        restored = m.ctl("backup", "restore", f"--advertise-addr={m.ip}", str(tmp_path / "backup"))
+        assert "is bound to its OLD copy again" in restored.stderr
         assert "the volume data goes with node w" in m.ctl("node", "rm", "--force", "w").stderr
         create_db(lab)
         wait_for_error(m, "volume data is on node w, which is removed")
