@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.base.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound
 from swarmd.base.timestamps import seconds
+from swarmd.cluster.model.extensions import seconds_to_stop
 from swarmd.cluster.model.names import node_name, slot_name
 from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.cluster.model.states import has_ended, is_wanted
@@ -211,7 +212,7 @@ class TransferPlanner(Planner):
         if transfer.phase is Phase.STOPPING:
             if not users:
                 return ended(TransferEvent.COMPLETED)
-            grace = max(seconds(task.spec.container.stop_grace_period) for task in users)
+            grace = max(map(seconds_to_stop, users))
             if context.now >= (deadline := since + grace + STOP_MARGIN_SECONDS):
                 return ended(TransferEvent.FAILED, f"{slot_name(users[0])} did not stop")
             return Plan(tuple(_stops(view, users, transfer)), wake_at=deadline)

@@ -19,6 +19,7 @@ from swarmd.cluster.controllers.binder import VolumeBinder
 from swarmd.cluster.controllers.bindingreaper import KEEP_SECONDS, BindingReaper
 from swarmd.cluster.model import templating
 from swarmd.cluster.model.states import REJECTED_BY_ENFORCER
+from swarmd.cluster.model.transfers import Phase, Transfer
 from swarmd.cluster.model.volumes import (
     BINDINGS,
     EXCLUSIVE_VOLUMES_LABEL,
@@ -590,6 +591,19 @@ def test_move_is_refused_if_the_task_would_return_in_another_slot() -> None:
     request = api.MoveVolumeRequest(volume="v2", target_id="b")
     with pytest.raises(FailedPrecondition, match="Scale it to 2 first"):
         transfers.new_move(swarm.store.view(), "id", request)
+
+
+def test_move_waits_for_the_stop_delay_of_a_task() -> None:
+    def deadline(delay: str) -> float:
+        swarm, db = Swarm(), service("db", "data")
+        db.spec.task.container.labels["swarmd.stop-delay"] = delay
+        move = Transfer("move", ("data",), swarm.deploy(db), ("c",), Phase.STOPPING)
+        swarm.committer.now(lambda tx: transfers.store_new(tx, move, lambda: f"r{swarm.number()}"))
+        plan = transfers.TransferPlanner().plan(swarm.store.view(), move.id, a_context(now=0))
+        assert plan.wake_at is not None
+        return plan.wake_at
+
+    assert deadline("2m") - deadline("0s") == pytest.approx(120)
 
 
 def test_setting_of_the_swarm_frees_a_waiting_task() -> None:
