@@ -1,6 +1,6 @@
 """The data of volumes on three real nodes: PostgreSQL's rows, killed moves and hostile archives.
 
-Needs Debian's package postgresql.
+Needs Debian's package postgresql. For Debian 13, use `ALSO=postgresql scripts/debian.sh trixie`.
 """
 
 from __future__ import annotations
