@@ -25,6 +25,7 @@ from swarmd.base.labels import NAMESPACE_LABEL, PROFILE_LABEL
 from swarmd.cluster.access.principal import Principal, Role
 from swarmd.cluster.controllers import revisions
 from swarmd.cluster.model.revisions import REVISIONS
+from swarmd.engineapi.routes.dryrun import DryRun
 from tests.harness.services.stackswarm import Json, StackSwarm, shop, stack_swarm
 from tests.wire.rest_kit import FakeBackend, serving
 
@@ -252,3 +253,17 @@ async def test_a_client_that_has_lost_the_lock_writes_no_more(
     assert await swarm.deploy(shop()) == 1
     assert "revision 1 no longer holds the lock" in capfd.readouterr().err
     assert (swarm.services(), await swarm.outcomes()) == ({}, ["interrupted"])
+
+
+async def test_a_deploy_that_is_overtaken_during_its_check_plans_again(
+    swarm: StackSwarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run_after_another_deploy(trial: DryRun, steps: Any) -> None:
+        monkeypatch.setattr(DryRun, "run", run)
+        assert await swarm.deploy(shop(password="other"), "-d") == 0
+        await run(trial, steps)
+
+    run = DryRun.run
+    monkeypatch.setattr(DryRun, "run", run_after_another_deploy)
+    assert await swarm.deploy(shop(), "-d") == 0
+    assert swarm.services() == OLD

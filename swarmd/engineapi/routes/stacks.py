@@ -259,6 +259,8 @@ async def _begin(
     out: Json = {"Revision": 0, "Errors": errors, "Warnings": report.warnings + trial.warnings}
     out["Specs"] = {name: spec_json(spec) for name, spec in specs.items()}
     if errors and not fields.flag("DryRun"):
+        if stored is not None:  # the writes of a deploy that has begun meanwhile cause errors, too
+            await _unlocked(context, call, fields)
         error = Forbidden(call, trial.needs) if trial.needs else bad_request("")
         error.message = "\n".join(["permission denied:"] * bool(trial.needs) + errors)
         raise error
