@@ -267,3 +267,20 @@ async def test_a_deploy_that_is_overtaken_during_its_check_plans_again(
     monkeypatch.setattr(DryRun, "run", run_after_another_deploy)
     assert await swarm.deploy(shop(), "-d") == 0
     assert swarm.services() == OLD
+
+
+async def test_a_revision_has_the_reason_of_a_rollback_that_completed_unseen(
+    swarm: StackSwarm,
+) -> None:
+    def is_rolled_back() -> bool:
+        web = swarm.sim.store.view().named(api.Service, "shop_web")
+        return web is not None and web.update_status.message == "rollback completed"
+
+    assert await swarm.deploy(shop()) == 0
+    await swarm.stop_loops()
+    assert await swarm.deploy(shop(web="bad"), "-d") == 0
+    await swarm.until(is_rolled_back)
+    await swarm.change_leader()
+    assert await swarm.outcomes() == ["succeeded", "failed"]
+    reason = (await swarm.history())["Revisions"][-1]["Reason"]
+    assert reason.endswith("shop_web.1 on n1 (it cannot start)")

@@ -29,6 +29,7 @@ REASON_CHARACTERS_MAX = 300
 _State = api.TaskState
 _Update = api.UpdateStatus.UpdateState
 _Condition = api.RestartPolicy.RestartCondition
+_FAILED = (_State.FAILED, _State.REJECTED)
 _ROLLED_BACK = (_Update.ROLLBACK_STARTED, _Update.ROLLBACK_PAUSED, _Update.ROLLBACK_COMPLETED)
 _WORST_FIRST = (
     Outcome.INTERRUPTED,
@@ -102,7 +103,7 @@ def _judge_service(
         return _Verdict(Outcome.SUPERSEDED, "removed by another command")
     status = service.update_status
     if status.state in PAUSED or (status.state in _ROLLED_BACK and before is not None):
-        return _Verdict(Outcome.FAILED, _update_failure(view, service))
+        return _Verdict(Outcome.FAILED, _update_failure(view, service, revision.created_at))
     if not is_same_release(wanted, recorded_spec(service.spec, view.get)):
         return _Verdict(Outcome.SUPERSEDED, "changed by another command")
     if is_waiting_job(service):
@@ -110,14 +111,22 @@ def _judge_service(
     return _judge_tasks(view, service, revision.created_at, now)
 
 
-def _update_failure(view: View, service: api.Service) -> str:
-    """Return the message of a failed update, with the name and the error of the task it blames."""
-    message = service.update_status.message
-    for task in view.by(api.Task, "service", service.id):
+def _update_failure(view: View, service: api.Service, since: float) -> str:
+    """Return the message of a failed update, with the name and the error of the task it blames.
+
+    The message of a completed rollback names no task, so the first that failed `since` is added.
+    """
+
+    def described(task: api.Task) -> str:
+        name = placed_name(task, view.get(api.Node, task.node_id))
+        return f"{name} ({task.status.err})" if task.status.err else name
+
+    message, tasks = service.update_status.message, view.by(api.Task, "service", service.id)
+    for task in tasks:
         if task.id in message:
-            name = placed_name(task, view.get(api.Node, task.node_id))
-            error = f" ({task.status.err})" if task.status.err else ""
-            return message.replace(f"task {task.id}", name + error)
+            return message.replace(f"task {task.id}", described(task))
+    if failed := [t for t in tasks if t.status.state in _FAILED and reported_at(t) >= since]:
+        return f"{message} after the failure of {described(min(failed, key=reported_at))}"
     return message
 
 
@@ -126,7 +135,7 @@ def _judge_tasks(view: View, service: api.Service, since: float, now: float) -> 
     tasks = [t for t in view.by(api.Task, "service", service.id) if t.job_iteration.index == run]
     live = [task for task in tasks if is_wanted(task) and not has_ended(task)]
     current = [t for t in tasks if is_up_to_date(service, t, view.get(api.Node, t.node_id))]
-    failed = [task for task in current if task.status.state in (_State.FAILED, _State.REJECTED)]
+    failed = [task for task in current if task.status.state in _FAILED]
     failed.sort(key=reported_at)
     recent = [task for task in failed if reported_at(task) >= since]
     is_crashing = len(recent) >= FAILURES_MAX
