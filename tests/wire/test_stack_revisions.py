@@ -284,3 +284,13 @@ async def test_a_revision_has_the_reason_of_a_rollback_that_completed_unseen(
     assert await swarm.outcomes() == ["succeeded", "failed"]
     reason = (await swarm.history())["Revisions"][-1]["Reason"]
     assert reason.endswith("shop_web.1 on n1 (it cannot start)")
+
+
+async def test_scaling_a_failed_release_does_not_make_it_the_one_to_go_back_to(
+    swarm: StackSwarm,
+) -> None:
+    assert await swarm.deploy(shop()) == 0
+    assert await swarm.deploy(shop(web="2", migrate="bad")) == 1
+    assert await swarm.run("service", "scale", "-d", "shop_db=2") == 0
+    assert await swarm.deploy(shop(web="3", migrate="bad"), "--atomic") == 1
+    assert swarm.services() == OLD

@@ -50,8 +50,12 @@ class Recorder:
         )
 
     def _problem(self, live: Specs, history: Sequence[Revision]) -> str:
-        if model.is_mixed(model.numbers_of(live, history)):
+        numbers = model.numbers_of(live, history)
+        if model.is_mixed(numbers):
             return "its services were on different revisions"
+        for revision in history:
+            if revision.outcome is Outcome.FAILED and {revision.number} == set(numbers.values()):
+                return f"its services were on the failed revision {revision.number}"
         paused = [name for name, old in self._before.items() if old.update_status.state in PAUSED]
         return f"{min(paused)}: its update was paused" if paused and history else ""
 
