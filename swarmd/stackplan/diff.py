@@ -22,7 +22,7 @@ _NAMED: dict[str, Callable[[Any], str]] = {
     "Secrets": lambda use: use["File"]["Name"].removeprefix("/run/secrets/"),
     "Configs": lambda use: use.get("File", {}).get("Name", "").removeprefix("/"),
     "Ports": lambda port: (
-        f"{port.get('PublishedPort', '')}:{port['TargetPort']}/{port['Protocol']}"
+        f"{port.get('PublishedPort', '')}:{port.get('TargetPort', 0)}/{port['Protocol']}"
     ),
 }
 _UNORDERED = ("Aliases", "Constraints", "Hosts", "Platforms")

@@ -294,3 +294,12 @@ async def test_scaling_a_failed_release_does_not_make_it_the_one_to_go_back_to(
     assert await swarm.run("service", "scale", "-d", "shop_db=2") == 0
     assert await swarm.deploy(shop(web="3", migrate="bad"), "--atomic") == 1
     assert swarm.services() == OLD
+
+
+async def test_a_port_without_a_target_does_not_prevent_a_rollback(swarm: StackSwarm) -> None:
+    assert await swarm.deploy(shop()) == 0
+    web = await swarm.rest.get("/services/shop_web")
+    spec = web["Spec"] | {"EndpointSpec": {"Ports": [{"PublishedPort": 80}]}}
+    path = f"/services/shop_web/update?version={web['Version']['Index']}"
+    assert (await swarm.rest.call("POST", path, spec)).status == 200
+    assert await swarm.run("stack", "rollback", "-d", "shop", "1") == 0
