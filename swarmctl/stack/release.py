@@ -251,13 +251,18 @@ def _write_and_wait(client: Client, release: Release, settings: Settings) -> lis
         return []
     updates = (step for step in release.steps if not logins.is_renewal(step))
     changed = {step.name for step in updates if step.kind == "service"}
-    outcome = waiting.wait(
-        client,
-        release.stack,
-        changed,
-        quiet=settings.quiet,
-        timeout_seconds=settings.timeout_seconds,
-    )
+    try:
+        outcome = waiting.wait(
+            client,
+            release.stack,
+            changed,
+            quiet=settings.quiet,
+            timeout_seconds=settings.timeout_seconds,
+        )
+    except (ApiError, ConnectError) as error:
+        unknown = "All changes are written, but their outcome is not known"
+        kept = ", and the stack was NOT rolled back" if settings.atomic else ""
+        raise CliError(f"{error.message}\n{unknown}{kept}. Run the command again.") from None
     return outcome.failure_lines()
 
 
@@ -278,9 +283,12 @@ def _undo(client: Client, release: Release, settings: Settings) -> str:
     )
     try:
         rollback = prepare_rollback(client, name, 0, back, after=number)
-        execute(client, rollback, back)
     except CliError as error:
         return f"{error.message}\nThe deploy has failed, and the stack {name} was NOT rolled back."
+    try:
+        execute(client, rollback, back)
+    except CliError as error:
+        return f"{error.message}\nThe deploy has failed, and so has the rollback of {name}."
     return (
         f"The deploy has failed, and the stack {name} is back at revision {rollback.rollback_to}."
     )

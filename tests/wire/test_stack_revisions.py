@@ -14,10 +14,12 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from swarmctl.client import Client
+from swarmctl.errors import ConnectError
 from swarmctl.stack import logins, waiting
 from swarmctl.stack import revisions as calls
 from swarmd import api
@@ -303,3 +305,20 @@ async def test_a_port_without_a_target_does_not_prevent_a_rollback(swarm: StackS
     path = f"/services/shop_web/update?version={web['Version']['Index']}"
     assert (await swarm.rest.call("POST", path, spec)).status == 200
     assert await swarm.run("stack", "rollback", "-d", "shop", "1") == 0
+
+
+@pytest.mark.parametrize(
+    ("earlier", "ending"),
+    [
+        ([], "the stack was NOT rolled back. Run the command again.\n"),
+        ([waiting.Outcome([], {"shop_web": "slow"})], "and so has the rollback of shop.\n"),
+    ],
+)
+async def test_atomic_says_how_far_it_came_when_it_loses_its_manager(
+    swarm: StackSwarm, capfd: Capture, earlier: list[waiting.Outcome], ending: str
+) -> None:
+    assert await swarm.deploy(shop()) == 0
+    with patch.object(waiting, "wait", side_effect=[*earlier, ConnectError("EOF")]):
+        assert await swarm.deploy(shop(web="2"), "--atomic") == 1
+    assert capfd.readouterr().err.endswith(ending)
+    assert (swarm.services() == OLD) == bool(earlier)
