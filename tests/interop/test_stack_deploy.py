@@ -8,7 +8,7 @@ import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from subprocess import CompletedProcess
+from subprocess import PIPE, CompletedProcess, Popen
 
 import pytest
 
@@ -142,15 +142,19 @@ def test_a_release_that_is_rolled_back_ends_with_reason_and_log(lab: Lab, tmp_pa
     good = written(tmp_path, web=web | {"command": "sleep 999"})
     assert deploy(lab, good, "-d", "release").returncode == 0
     lab.wait_running("release_web")
-    bad = web | {"command": "sh -c 'echo no database; sleep 1; exit 3'"}
-    never_healthy = {"healthcheck": {"test": "false", "interval": "1m"}}
-    done = deploy(lab, written(tmp_path, web=bad | never_healthy), "release")
-    assert done.returncode == 1
-    assert "release_web: 1 running, 0/1 updated" in done.stdout
-    assert re.search(
-        r"rolled back \(1 running\): release_web\.1 on [mw]: .*exit \(3\)", done.stderr
-    )
-    assert "Last log lines:\n  no database\n" in done.stderr
+    script = "echo no database; until [ -e /test/fail ]; do sleep 0.2; done; exit 3"
+    bad = web | {"command": ["sh", "-c", script], "volumes": [f"{tmp_path}:/test"]}
+    path = written(tmp_path, web=bad | {"healthcheck": {"test": "false", "interval": "1m"}})
+    command = [sys.executable, "-m", "swarmctl", "-H", f"unix://{lab.manager.socket}", "stack"]
+    command += ["deploy", "--resolve-image=never", "--wait-timeout=2m", "-c", str(path), "release"]
+    with Popen(command, stdout=PIPE, stderr=PIPE, text=True) as client:
+        # The new task fails only after the progress has counted the old one.
+        assert any("release_web: 1 running, 0/1 updated" in line for line in client.stdout or ())
+        (tmp_path / "fail").touch()
+        errors = client.communicate()[1]
+    assert client.returncode == 1
+    assert re.search(r"rolled back \(1 running\): release_web\.1 on [mw]: .*exit \(3\)", errors)
+    assert "Last log lines:\n  no database\n" in errors
 
 
 @pytest.mark.parametrize("name", CASES)
