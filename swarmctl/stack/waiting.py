@@ -49,7 +49,7 @@ def wait(
         listed = client.get("/services", filter_query([label])).json() or []
         services = [service for service in listed if service["Spec"]["Name"] in names]
         tasks = client.get("/tasks", filter_query([label, ("_up-to-date", "true")])).json() or []
-        others = _other_tasks(client, services, tasks, changed)
+        tasks, others = _with_other_tasks(client, services, tasks, changed)
         now = time.monotonic()
         statuses = dict.fromkeys(sorted(names), Status(State.FAILED, "the service was removed"))
         statuses |= readiness.update(services, tasks, others, now)
@@ -70,10 +70,14 @@ def wait(
     )
 
 
-def _other_tasks(
+def _with_other_tasks(
     client: Client, services: list[Json], up_to_date: list[Json], changed: Collection[str]
-) -> list[Json]:
-    """Return the tasks that do not have their service's spec, of the services that were changed."""
+) -> tuple[list[Json], list[Json]]:
+    """Return the tasks that have their service's spec, and the others of the changed services.
+
+    A service's states come from one response. Otherwise a slot whose new task takes over between
+    two requests would seem to have no running task.
+    """
     chosen = [
         ("service", service["ID"])
         for service in services
@@ -82,5 +86,6 @@ def _other_tasks(
         and (service.get("UpdateStatus") or {}).get("State") != "completed"
     ]
     tasks = client.get("/tasks", filter_query(chosen)).json() or [] if chosen else []
-    ids = {task["ID"] for task in up_to_date}
-    return [task for task in tasks if task["ID"] not in ids]
+    others = {task["ID"]: task for task in tasks}
+    current = [others.pop(task["ID"], task) for task in up_to_date]
+    return current, list(others.values())

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from swarmctl.stack.compose import Json
+from swarmctl.stack.convert import Stack
 from swarmctl.stack.readiness import Readiness, State, Status
+from swarmctl.stack.waiting import wait
+from swarmd.stackplan.report import Report
 
 
 def service(name: str = "web", restart: str = "any", needs: str = "", **more: Any) -> Json:
@@ -153,3 +157,26 @@ def test_a_release_that_is_tried_again_does_not_show_its_earlier_failure() -> No
     failed, old = task("failed", "exit 1", 2) | {"UpdatedAt": BEFORE}, task("running")
     found = Readiness(["web"], reason_of).update([service(UpdatedAt=BEGAN)], [failed], [old], 0)
     assert found["web"] == Status(State.STARTING, "1 running, 0/1 updated")
+
+
+def test_a_takeover_between_two_requests_is_not_shown_as_an_outage(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    def listed(id: str, state: str, desired: str = "running") -> Json:
+        place = {"ID": id, "ServiceID": "web", "Slot": 1, "Version": {"Index": 1}}
+        return place | {"DesiredState": desired, "Status": {"State": state}}
+
+    spec = {
+        "Name": "web",
+        "Labels": {},
+        "Mode": {"Replicated": {"Replicas": 1}},
+        "TaskTemplate": {},
+    }
+    client = Mock()
+    client.get.return_value.json.side_effect = [
+        [{"ID": "web", "Spec": spec, "UpdateStatus": {"State": "updating"}}],
+        [listed("new", "starting")],
+        [listed("new", "running"), listed("old", "running", "shutdown")],
+    ]
+    wait(client, Stack("shop", Report(), {"web": spec}), ["web"], quiet=False, timeout_seconds=1e-9)
+    assert capsys.readouterr().out == "web: 1/1 running, update in progress\n"
