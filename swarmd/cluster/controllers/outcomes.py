@@ -24,7 +24,7 @@ STUCK_SECONDS = 15.0
 FAILURES_MAX = 3
 # A service that has failed so often must run for this long before it counts as having come up.
 RECOVERED_SECONDS = 30.0
-REASON_CHARACTERS_MAX = 300
+REASON_CHARACTERS_MAX = 500
 
 _State = api.TaskState
 _Update = api.UpdateStatus.UpdateState
