@@ -181,7 +181,8 @@ def test_a_half_failed_release_needs_attention_and_is_rolled_back(
     show(page, "services").get_by_role("link", name="Stack blog").click()
     expect(revisions).to_contain_text("Revision 2failed", timeout=SOON)
     expect(view).to_contain_text("Change blog_dbEnv[PASSWORD]: (hidden) -> (hidden)", timeout=SOON)
-    expect(view.get_by_role("table", name="Volumes of blog")).to_contain_text("blog_datamready")
+    volumes = view.get_by_role("table", name="Volumes of blog")
+    expect(volumes).to_contain_text("blog_datamready", timeout=SOON)
     assert not list(faults_of(page, "services/stack/blog"))
 
     deployer = scene.sign_in("bea", "deployer", "--stack", "blog")

@@ -50,8 +50,14 @@ _DOCKERFILES = {
         RUN rm /usr/lib/python3*/EXTERNALLY-MANAGED && ln -s python3 /usr/bin/python \\
             && python $(echo /wheels/pip-*.whl)/pip install /wheels/*.whl""",
 }
-# Wheels link to these, and Python itself does not.
-_WHEEL_LIBRARIES = ("libdl.so.2", "libpthread.so.0", "libresolv.so.2", "librt.so.1")
+# Wheels link to these, and Python itself does not. glibc loads libgcc_s when a thread exits.
+_WHEEL_LIBRARIES = (
+    "libdl.so.2",
+    "libgcc_s.so.1",
+    "libpthread.so.0",
+    "libresolv.so.2",
+    "librt.so.1",
+)
 
 
 def serve(host: Host, folder: Path, storage: Path, address: str, settings: str = "") -> None:
