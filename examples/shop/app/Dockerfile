@@ -4,4 +4,4 @@ COPY requirements.txt .
 RUN pip install --no-cache-dir -r requirements.txt
 COPY *.py ./
 USER nobody
-CMD ["gunicorn", "--bind=0.0.0.0:8000", "--workers=2", "shop:app"]
+CMD ["gunicorn", "--bind=0.0.0.0:8000", "shop:app"]
