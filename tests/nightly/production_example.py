@@ -26,7 +26,7 @@ from typing import Any
 import pytest
 
 from tests.harness.lab.compose import require_compose
-from tests.harness.lab.engines import gate, require_engine, wait_until
+from tests.harness.lab.engines import gate, require_engine
 from tests.harness.lab.hub import HUB, serve
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.process import ROOT
@@ -41,6 +41,7 @@ REGISTRIES = {"hub": "registry-1.docker.io", "registry": "registry.example.com"}
 LOGIN = {"REGISTRY_USER": "ci", "REGISTRY_PASSWORD": "quince"}
 HTPASSWD = "ci:$2b$04$rgbs9ctBE0GrMu7cyt2Mj.PHBnlvuxcXZWJFfJWmNz7PPDN2mJ.MK"
 REQUESTS_MIN = 10_000
+REVISIONS_PER_ROUND = 4  # the good release, the bad one, its automatic rollback, and the manual one
 # All machines share the test machine's processors. More clients starve the managers, so that
 # Traefik's polls take longer than the stop delay.
 CLIENTS = 3
@@ -210,6 +211,17 @@ def release_of(lab: Lab) -> dict[str, Any]:
     return found
 
 
+def repeat_releases(reader: Reader, revision: int) -> None:
+    """Make a good and a bad release as the page does, and roll back to `revision`."""
+    release = "DB_USER=shop_{0} DB_PASSWORD=$(openssl rand -hex 24) ./release.sh {0}"
+    reader.run("pipeline", "sed -i '/import payments/d' app/shop.py")
+    reader.run("pipeline", release.format(revision + 1))
+    reader.run("pipeline", "echo 'import payments' >> app/shop.py")
+    output = reader.run("pipeline", release.format(revision + 2) + "  # fails")
+    assert f"back at revision {revision + 1}" in output
+    reader.run("h1", f"swarmctl stack rollback shop {revision}")
+
+
 def test_the_page_sets_up_a_shop_whose_releases_lose_no_request(reader: Reader) -> None:
     lab = reader.lab
     reader.follow("The swarm")
@@ -237,7 +249,13 @@ def test_the_page_sets_up_a_shop_whose_releases_lose_no_request(reader: Reader) 
         assert "Welcome!" in reader.follow("The way back")
         assert release_of(lab) == first
         print("requests after the rollback:", Counter(statuses))
-        wait_until("enough requests", lambda: len(statuses) >= REQUESTS_MIN, 600, pause=1)
+
+        revision = 1
+        while len(statuses) < REQUESTS_MIN:  # requests to an idle shop would prove nothing
+            revision += REVISIONS_PER_ROUND
+            repeat_releases(reader, revision)
+            assert release_of(lab) == first
+            print("requests after another round:", Counter(statuses))
     assert Counter(statuses).keys() == {"200"}, Counter(statuses)
     assert lab.wait_running("shop_db")[0]["ID"] == database["ID"]
     all_orders = f"Orders so far: {len(statuses) + 1}\n"
