@@ -242,5 +242,8 @@ def _ports(info: Json, requested: Json) -> Iterator[Port]:
         target, _, transport = name.partition("/")
         for binding in found or ():
             address = (binding.get("HostIp") or "").strip("[]") or None
-            published = int((binding.get("HostPort") or "0").partition("-")[0])
-            yield Port(transport or "tcp", int(target), published, "host", "", address)
+            first, _, last = (binding.get("HostPort") or "0").partition("-")
+            port = Port(transport or "tcp", int(target), int(first), "host", "", address)
+            if last and port.published:
+                port = replace(port, published=0, published_range=(int(first), int(last)))
+            yield port

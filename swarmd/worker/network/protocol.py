@@ -210,6 +210,8 @@ class Port(Struct, frozen=True):
     # As in `docker run -p ADDRESS:...`. "0.0.0.0" and "::" stand for all addresses of one family,
     # and None for all of both.
     host_address: str | None = None
+    # The first and last number to choose from, as in `docker run -p 8000-8010:80`; None for any.
+    published_range: tuple[PortNumber, PortNumber] | None = None
 
     def __post_init__(self) -> None:
         if self.host_address is not None:

@@ -272,7 +272,26 @@ class NetworkService:
         admission.check_networks(task, node, others, self._kernel.facts.addresses)
         admission.check_ports(task, others, self._mesh_ports)
         self._changed.set()  # the next pass releases the ports if the task is rejected
-        return replace(task, ports=tuple(self._hold(port) for port in task.ports))
+        ports = list(task.ports)
+        for index, port in enumerate(ports):
+            if port.published_range and not port.published:
+                used = [*ports, *(theirs for other in others for theirs in other.ports)]
+                ports[index] = self._hold_first_free(port, *port.published_range, used)
+            else:
+                ports[index] = self._hold(port)
+        return replace(task, ports=tuple(ports))
+
+    def _hold_first_free(self, port: Port, first: int, last: int, used: Iterable[Port]) -> Port:
+        taken = self._mesh_ports.union(map(HostPort.of, used))
+        reason = "containers or services use all of them"
+        for number in range(first, last + 1):
+            candidate = replace(port, published=number)
+            if not any(map(HostPort.of(candidate).overlaps, taken)):
+                try:
+                    return self._hold(candidate)
+                except InvalidArgument as error:
+                    reason = error.message
+        raise InvalidArgument(f"no port of {first}-{last}/{port.protocol} is available: {reason}")
 
     def _hold(self, port: Port) -> Port:
         wanted = HostPort.of(port)
