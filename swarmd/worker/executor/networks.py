@@ -119,7 +119,9 @@ def interface_fault(
         for name, settings in ((info.get("NetworkSettings") or {}).get("Networks") or {}).items()
         if (original := original_of(name))
     }
-    for interface in interfaces if info["State"].get("Running") else ():
+    # A container that waits for its restart counts as running, but has no interfaces.
+    running = info["State"].get("Running") and not info["State"].get("Restarting")
+    for interface in interfaces if running else ():
         if interface.network_id not in present:
             return f"the container is not connected to the network {interface.network_id}"
         name, found = present[interface.network_id]

@@ -60,6 +60,14 @@ def test_interfaces_are_verified(running: bool, address: str, mac: str, fault: s
     assert fault in found and bool(found) == bool(fault)
 
 
+def test_a_container_that_waits_for_its_restart_needs_no_address() -> None:
+    info = {
+        "State": {"Running": True, "Restarting": True},
+        "NetworkSettings": {"Networks": {endpoint().name: {"IPAddress": ""}}},
+    }
+    assert not interface_fault(info, filter(None, [endpoint().interface]))
+
+
 @pytest.mark.parametrize(
     ("dialect", "works"),
     [(Dialect((1, 51)), True), (Dialect((1, 45)), False), (PodmanDialect((1, 51)), False)],
