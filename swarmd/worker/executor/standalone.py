@@ -186,7 +186,16 @@ def container_config(
         dns_redirected=not configured_gateways(info),
         client_address=alone,
         routes_replies=bool(ports) and not alone,
+        links=tuple(link for _, settings in present.values() for link in _links(settings)),
     )
+
+
+def _links(settings: Json) -> Iterator[tuple[str, str]]:
+    """Yield (alias, name) for an endpoint's links: "NAME:ALIAS" or "/NAME:/CONTAINER/ALIAS"."""
+    for link in settings.get("Links") or ():
+        name, _, alias = link.lower().partition(":")
+        if alias:
+            yield alias.rpartition("/")[2], name.removeprefix("/")
 
 
 def configured_gateways(info: Json) -> list[IPv4Address]:

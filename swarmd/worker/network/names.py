@@ -96,6 +96,7 @@ class NameScope(Struct, frozen=True, cache_hash=True):
     networks: tuple[tuple[str, str], ...]  # (id, name), in the order of look-up
     subnets: tuple[IPv4Network, ...]
     upstreams: tuple[Upstream, ...] | None  # None: the host's resolvers
+    links: tuple[tuple[str, str], ...] = ()  # (alias, name)
 
 
 class LocalResponse(Struct, frozen=True):
@@ -126,7 +127,7 @@ def scope_of(task: TaskConfig) -> NameScope:
     networks = [attachment.network for attachment in ranked if not attachment.network.ingress]
     subnets = tuple(subnet.cidr for network in networks for subnet in network.subnets)
     named = tuple((network.id, network.name) for network in networks)
-    return NameScope(named, subnets, _upstreams(task, subnets))
+    return NameScope(named, subnets, _upstreams(task, subnets), task.links)
 
 
 def _upstreams(task: TaskConfig, subnets: Sequence[IPv4Network]) -> tuple[Upstream, ...] | None:
@@ -187,7 +188,7 @@ def respond(
             return _respond_reverse(response, address, scope, zones)
         # The engine's reverse names end with the name of its copy, and programs pass them on.
         plain_name = without_copy_names(name).removesuffix(f".{SEARCH_DOMAIN}")
-        if found := _find(plain_name, scope, zones):
+        if found := _find(dict(scope.links).get(plain_name, plain_name), scope, zones):
             own_name, addresses = found
             if question.rdtype in _LOCAL_TYPES or "." not in own_name.removeprefix("tasks."):
                 udp_bytes = min(max(query.payload, _PLAIN_UDP_BYTES), _EDNS_MAX_BYTES)

@@ -249,6 +249,7 @@ class TaskConfig(Struct, frozen=True):
     # Whether such a container sees the address of TCP clients nevertheless. A rule in its namespace
     # then routes by the source address of a reply, which a UDP server usually leaves to the route.
     routes_replies: bool = False
+    links: tuple[tuple[str, str], ...] = ()  # (alias, name) from `--link`, in lower case
 
     @property
     def own_dns_servers(self) -> dict[str, int]:

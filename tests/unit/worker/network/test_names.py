@@ -240,3 +240,13 @@ def test_a_record_with_a_bad_value_is_dropped(wrong: dict[str, str]) -> None:
         table, kind, good = records.PEER_TABLE, networkdb.PeerRecord, PEER
     assert records.parse_record(table, "k", "o", kind(**good).SerializeToString())
     assert records.parse_record(table, "k", "o", kind(**good | wrong).SerializeToString()) is None
+
+
+def test_alias_of_a_link_resolves_only_for_its_container() -> None:
+    query = dns.message.make_query("Site", "A").to_wire()
+    zones = {FRONT.id: Zone(RECORDS[FRONT.id])}
+    linked = names.scope_of(replace(BOX, links=(("site", "web"),)))
+    response = names.respond(query, linked, zones, tcp=False)
+    assert isinstance(response, LocalResponse)
+    assert [IPv4Address(record[-4:]) for record in response.records] == [IPv4Address("10.0.1.100")]
+    assert isinstance(names.respond(query, names.scope_of(BOX), zones, tcp=False), Forward)
