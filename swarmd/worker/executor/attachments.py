@@ -235,8 +235,15 @@ class ContainerAttacher:
         network_id = standalone.find_copy(info, network) if info else None
         if info is None or network_id is None:
             return False
-        async with self._changing(standalone.key_of(info)):
+        key = standalone.key_of(info)
+        async with self._changing(key):
             await self._copies.disconnect(info["Id"], standalone.copies_of(info)[network_id][0])
+        if standalone.configured_gateways(info) and key not in self._endpoints.wanted:
+            log.warning(
+                "%s has left its last overlay network, and so has lost its published ports and "
+                "its DNS server: connect it to an overlay network, or create it again",
+                info["Name"][1:],
+            )
         return True
 
     async def settle(self) -> None:
