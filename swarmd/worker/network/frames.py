@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Collection, Iterable, Sequence
+from functools import lru_cache
 from ipaddress import IPv4Address
 
 from msgspec import Struct
@@ -42,15 +43,17 @@ class SenderKey(Struct, frozen=True):
 
     def gateway_mac(self, task_id: str, network_id: str) -> str:
         """Return the MAC under which this task, and no other, knows the router."""
-        return "06:" + self._derive(f"{task_id} {network_id}")[:5].hex(":")
+        return "06:" + _derive(self.key, f"{task_id} {network_id}")[:5].hex(":")
 
     @property
     def resolver_mark(self) -> int:
         """Return the packet mark by which the host knows the resolver's responses."""
-        return int.from_bytes(self._derive("resolver")[:4]) | 1 << 31
+        return int.from_bytes(_derive(self.key, "resolver")[:4]) | 1 << 31
 
-    def _derive(self, purpose: str) -> bytes:
-        return hmac.digest(self.key, purpose.encode(), "sha256")
+
+@lru_cache(maxsize=4096)  # each pass asks again for every task
+def _derive(key: bytes, purpose: str) -> bytes:
+    return hmac.digest(key, purpose.encode(), "sha256")
 
 
 class FrameRules:
@@ -194,4 +197,4 @@ def _hairpins(device: str, subnet: Subnet, local_macs: Iterable[str]) -> list[Ha
 
 
 def _bytecode(program: Sequence[tuple[int, int, int, int]]) -> str:
-    return ",".join([str(len(program)), *(" ".join(map(str, step)) for step in program)])
+    return ",".join([str(len(program)), *(f"{op} {jt} {jf} {k}" for op, jt, jf, k in program)])

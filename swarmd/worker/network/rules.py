@@ -8,6 +8,7 @@ docs/reference/dataplane.md follows a packet through these chains.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cache
 from ipaddress import IPv4Address, collapse_addresses
 
 from swarmd.worker.network.balancing import (
@@ -200,7 +201,8 @@ def _resolver_marking(overlays: Sequence[Overlay], mark: int) -> dict[str, NftCh
     return {"mark-resolver": _chain(rule, hook=_hook("filter", "postrouting", 101))}
 
 
-def _hop_compensation() -> dict[str, NftChain]:
+@cache
+def _hop_compensation() -> Mapping[str, NftChain]:
     """Return the chain `raise-ttl`, which undoes the router's decrement of the TTL.
 
     With Docker Engine, the host is the only hop between a container and the outside, and cloud
