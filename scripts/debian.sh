@@ -69,10 +69,16 @@ unpack() {
 
 # Runs a command in a mount namespace with the suite's /usr. Files that the host's /etc lacks, such
 # as Podman's settings, come from the suite. The host's programs cannot load the suite's libraries,
-# so /usr is mounted last.
+# so /usr is mounted last. In a container, two files of /etc are mounts, which an overlay would hide.
 enter=(
   unshare --mount --propagation private sh -ec '
-    mount -t overlay overlay -o "lowerdir=/etc:$0/etc${ALSO:+:$0.also/etc}" /etc
+    (
+      cd /etc
+      mount -t overlay overlay -o "lowerdir=/etc:$0/etc${ALSO:+:$0.also/etc}" /etc
+      for file in hosts resolv.conf; do
+        if grep -q " /etc/$file " /proc/mounts; then mount --no-canonicalize --bind $file /etc/$file; fi
+      done
+    )
     if [ "${ALSO:-}" ]; then
       mount -t overlay overlay -o "lowerdir=$0/usr:$0.also/usr" /usr
     else
