@@ -55,7 +55,8 @@ jobs:
     steps:
       - run: >-
           apt-get update -qq && apt-get install -y -qq --no-install-recommends ca-certificates git python3
-          aardvark-dns bzip2 catatonit e2fsprogs mmdebstrap netavark pgbouncer podman postgresql qemu-system-x86 systemd-container
+          aardvark-dns bzip2 catatonit docker-registry e2fsprogs mmdebstrap netavark pgbouncer podman postgresql
+          qemu-system-x86 systemd-container xz-utils
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # some tests run earlier commits
