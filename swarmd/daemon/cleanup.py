@@ -18,7 +18,7 @@ from swarmd.base.programs import find_program
 from swarmd.cluster.model.networks import original_of
 from swarmd.daemon.config import DaemonConfig, is_root
 from swarmd.daemon.engine import find_engine
-from swarmd.daemon.handover import UNIT_NAMESPACE, UNIT_RUN_DIR
+from swarmd.daemon.handover import UNIT_NAMESPACE, UNIT_RUN_DIR, listener_of
 from swarmd.daemon.run import locked
 from swarmd.http.errors import HTTPError
 from swarmd.node.netservice import ServiceProcess
@@ -41,13 +41,16 @@ def clean_up(config: DaemonConfig) -> None:
     """
     if not is_root():
         raise SwarmError("--cleanup removes devices and rules: run it as root")
+    advice = "stop it first, as with `systemctl stop swarmd swarmd-net`"
+    # Devices belong to the run directory. Its daemon may have locked another state directory.
+    if listener_of(config.run_dir / "swarmd.sock"):
+        raise SwarmError(f"another swarmd uses {config.run_dir}: {advice}")
     with ExitStack() as stack:
         # A new lock file would belong to root, and the unit's user could not open it.
         if (lock := config.state_dir / "swarmd.lock").exists():
             try:
                 stack.enter_context(locked(lock))
             except SwarmError as error:
-                advice = "stop it first, as with `systemctl stop swarmd swarmd-net`"
                 raise SwarmError(f"{error.message}: {advice}") from None
         failures = []
         for what, step in (

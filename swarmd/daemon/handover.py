@@ -36,11 +36,11 @@ def hand_over() -> None:
 
     Raises `SwarmError` if one of them does not end, and `OSError`.
     """
-    daemon = _listener_of(UNIT_RUN_DIR / "swarmd.sock")
+    daemon = listener_of(UNIT_RUN_DIR / "swarmd.sock")
     if daemon and "/swarmd.service" in Path(f"/proc/{daemon}/cgroup").read_text():
         return  # the operator has changed the unit, so that it runs as root
     _stop(daemon, "swarmd")
-    _stop(_listener_of(protocol.socket_path(UNIT_RUN_DIR)), "network service")
+    _stop(listener_of(protocol.socket_path(UNIT_RUN_DIR)), "network service")
     router = protocol.service_directory(UNIT_RUN_DIR) / protocol.ROUTER_MOUNT
     if os.path.ismount(router):
         _move_namespace(router)
@@ -49,7 +49,7 @@ def hand_over() -> None:
     _chown_run_directory()
 
 
-def _listener_of(path: Path) -> int:
+def listener_of(path: Path) -> int:
     """Return the id of the process that listens on a unix socket; 0 if there is none."""
     with suppress(OSError), socket.socket(socket.AF_UNIX) as client:
         client.connect(str(path))
