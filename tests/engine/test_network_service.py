@@ -656,6 +656,20 @@ def test_traffic_goes_on_while_the_service_is_down(lab: ServiceLab, outside: Hos
     assert a.status().pid == a.process.pid
 
 
+def test_dns_queries_are_not_refused_while_the_service_is_down(lab: ServiceLab) -> None:
+    a = lab.nodes[0]
+    client = a.start(task("client", at(FRONT, "10.0.1.50")))
+    a.kill()
+    try:
+        with open_socket(client, socket.SOCK_DGRAM, timeout=0.3) as query:
+            query.connect(("10.0.1.1", 53))
+            with pytest.raises(TimeoutError):  # after which a resolver asks again
+                exchange(query)
+    finally:
+        a.spawn()
+        a.wait_ready()
+
+
 def test_allocations_outlast_a_restart_without_managers(lab: ServiceLab) -> None:
     a, b, _ = lab.nodes
     b.start(web(1))

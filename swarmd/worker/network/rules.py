@@ -390,7 +390,13 @@ def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> d
         "reject",
         hook=_hook("filter", "input", 0, "drop"),
     )
-    return {"filter-forward": forward, "filter-input": local}
+    # While the service restarts, a DNS client that gets no response asks again, whereas an ICMP
+    # error would fail its look-up. Bit 240 begins the destination port of the quoted packet.
+    output = _chain(
+        _with("icmp type destination-unreachable ip saddr {} @th,240,16 53 drop", list(gateways)),
+        hook=_hook("filter", "output", 0),
+    )
+    return {"filter-forward": forward, "filter-input": local, "filter-output": output}
 
 
 def host_table(
