@@ -13,8 +13,11 @@ from tests.nightly.nightly_systemd import SERVICE_ID, SOCKET, SWARMD_ID, engine 
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 
-# The booted host becomes one on which the units have never run.
+# The booted host becomes one on which the units have never run. systemd-nspawn has made
+# /proc/sys read-only for all but the units, which mount their own.
 BY_HAND = """
+mount --bind /proc/sys/net /proc/sys/net
+mount -o remount,bind,rw /proc/sys/net
 systemctl stop swarmd swarmd-net
 ip netns delete swarmd
 rm -rf /var/lib/swarmd /run/swarmd/*
