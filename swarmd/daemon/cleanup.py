@@ -28,6 +28,7 @@ from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.ownership import Records
 from swarmd.worker.executor.standalone import copies_of
 from swarmd.worker.executor.tasknetworks import TaskNetworks
+from swarmd.worker.network import protocol
 from swarmd.worker.network.requirements import missing_programs
 
 log = logging.getLogger(__name__)
@@ -96,6 +97,8 @@ async def _clean_kernel(config: DaemonConfig) -> None:
         return
     # Only the network service knows which devices it owns, so it is started if necessary.
     config.run_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
+    # With a saved node it would first rejoin the gossip, and try to create the devices again.
+    (protocol.service_directory(config.run_dir) / protocol.SAVED_NODE).unlink(missing_ok=True)
     await process.find_or_start()
     await process.leave()
     if config.run_dir.resolve() == UNIT_RUN_DIR and UNIT_NAMESPACE.exists():

@@ -73,7 +73,8 @@ def test_from_a_start_by_hand_to_the_units_and_to_the_cleanup(engine: Engine) ->
     assert engine.docker("exec", old, "sh", "-ec", script).stdout == "1000\nhush"
     assert "overlay networks" not in swarm("info", "--format={{.Warnings}}")
 
-    inside("systemctl stop swarmd swarmd-net; swarmd --cleanup")
+    logged = inside("systemctl stop swarmd swarmd-net; swarmd --cleanup 2>/cleanup; cat /cleanup")
+    assert "removed all" in logged and "warning" not in logged
     assert not engine.docker("ps", "-aq").stdout
     assert not inside("ip netns; ip -brief link | grep ^sw || :; ls /run/swarmd/tasks 2>&- || :")
     assert "swarmd" not in inside("nft list ruleset")

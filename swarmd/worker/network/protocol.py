@@ -39,6 +39,7 @@ DEFAULT_MANAGER_PORT = 2377
 RETURN_PORTS = (15353, 15354, 15355)
 # Within `service_directory`. The service cannot unmount it: whoever started the service does.
 ROUTER_MOUNT = Path("state/router.ns")
+SAVED_NODE = Path("state/node.json")  # within `service_directory`; a restart resumes from it
 _LOOPBACK = re.compile(r"127(\.(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])){3}")
 
 Id = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9][A-Za-z0-9_.-]{0,127}\Z")]

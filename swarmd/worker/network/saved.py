@@ -30,7 +30,7 @@ class SavedConfig:
         self._directory = directory
         self._entropy = entropy
         self._complete = True
-        self.node = self._read(directory / "node.json", NodeConfig)
+        self.node = self._read(directory / protocol.SAVED_NODE.name, NodeConfig)
         # Oldest first.
         self.tasks: dict[str, TaskConfig] = {}
         for path in sorted(directory.glob("task-*.json"), key=lambda p: p.stat().st_mtime_ns):
@@ -47,7 +47,7 @@ class SavedConfig:
 
     def put_node(self, node: NodeConfig) -> None:
         """Replace the node's configuration."""
-        self._write("node.json", node)
+        self._write(protocol.SAVED_NODE.name, node)
         self.node = node
 
     def put_task(self, task: TaskConfig) -> None:
