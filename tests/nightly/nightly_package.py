@@ -270,6 +270,9 @@ def install_former_release(root: Path, scratch: Path) -> Path:
     source = scratch / "shared/former"
     source.mkdir()
     gate(export_commit(FORMER_RELEASE, source))
+    # Without this bit for OpenSSL 3.5, its nodes cannot join each other on Debian 13.
+    module = source / "swarmd/net/clientchain.py"
+    module.write_text(module.read_text().replace("1 << 34", "1 << 33"))
     download_libraries(root, source)
     programs, _, service, network_service = shell_blocks(source / "docs/guide/install.md")[:4]
     with Host("former") as host, Machine(host, scratch, [root]) as machine:
