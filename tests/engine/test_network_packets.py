@@ -383,7 +383,7 @@ def test_tasks_on_a_device_that_was_made_anew_are_reported(lab: ServiceLab) -> N
 
 def way_out(node: ServiceNode) -> Finding:
     findings = asyncio.run(node.client.check(CheckRequest()))
-    (finding,) = (finding for finding in findings if re.search(r"\bout\b", finding.text))
+    (finding,) = (finding for finding in findings if re.search(r"\bout(bound)?\b", finding.text))
     return finding
 
 
