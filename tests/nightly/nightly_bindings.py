@@ -80,6 +80,32 @@ def test_upgrade_binds_the_volume_of_a_running_task_and_a_restore_keeps_it(tmp_p
         assert not lab.engines["m"].docker("volume", "ls", "-q").stdout
 
 
+def test_restore_after_a_move_waits_for_the_choice_of_a_copy(tmp_path: Path) -> None:
+    require_engine(*PROGRAMS)
+    with Lab() as lab:
+        lab.start_engines("m", "w")
+        m = lab.node("m", manager=True, args=OPTIONS)
+        create_db(lab)
+        lab.wait_running("db")
+        lab.node("w", args=OPTIONS)
+        lab.service("other", "--mount=src=kept,dst=/data", on="w", script=COMMAND[-1])
+        [other] = lab.wait_running("other")
+        m.ctl("backup", "create", "--no-encryption", str(tmp_path / "backup"))
+        m.ctl("volume", "move", "data", "w", timeout=120)
+        wait_for_starts(lab, "w", "data", 2)
+
+        m.ctl("leave", "--force")
+        m.ctl("backup", "restore", f"--advertise-addr={m.ip}", str(tmp_path / "backup"))
+        wait_for_error(m, "volume data has a copy on w that the restored backup does not know")
+        m.ctl("volume", "release", "--force", "--node=w", "data")
+        wait_for_starts(lab, "w", "data", 3)
+        wait_for_starts(lab, "m", "data", 1)
+
+        assert lab.wait_running("other")[0]["ID"] == other["ID"]
+        m.ctl("service", "update", "-d", "--force", "other")
+        wait_for_starts(lab, "w", "kept", 2)
+
+
 def volume_commands(folder: Path, volume: str, node: str) -> list[tuple[str, ...]]:
     """Return a command of each kind that works on the data of volumes on `node`."""
     (folder / "in.tar").write_bytes(archive_of(("file", REGTYPE, "x")))

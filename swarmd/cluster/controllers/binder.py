@@ -28,7 +28,11 @@ from swarmd.cluster.planning import (
 from swarmd.cluster.scheduler.bindingchanges import store_binding
 from swarmd.cluster.scheduler.bindings import Bindings, holds_node
 from swarmd.cluster.scheduler.mounts import local_sources, scaled_out_volumes
+from swarmd.cluster.scheduler.volumerules import wait_after_restore
 from swarmd.cluster.store import Event, View
+
+# After a restore, the binder checks this often whether all nodes have reported their volumes.
+RECHECK_SECONDS = 5.0
 
 
 class VolumeBinder(Planner):
@@ -70,7 +74,10 @@ class VolumeBinder(Planner):
             changes += store_binding(view, binding, context.new_id)
         if changes and (registration := BINDINGS.registration(view, context.new_id)):
             changes = [Create(registration)]  # Its event causes the next plan.
-        return Plan(tuple(changes[:CHANGES_PER_PLAN_MAX]), reason="tasks use local volumes")
+        is_restored = any(binding.known_at_backup for binding in filter(None, wanted))
+        wake_at = context.now + RECHECK_SECONDS if is_restored and bindings.awaits_reports else None
+        batch = tuple(changes[:CHANGES_PER_PLAN_MAX])
+        return Plan(batch, wake_at=wake_at, reason="tasks use local volumes")
 
 
 def _bound(
@@ -92,6 +99,9 @@ def _bound(
     )
     if any(task.status.container.container_id for task in there):
         binding = _used_by(bindings.view, binding, service, node_id)
+    is_in_use = running and bindings.node_state(node_id) == "ready"
+    if is_in_use and not wait_after_restore(bindings, binding):
+        binding = replace(binding, known_at_backup=())
     scaled_out = {other: ids for other, ids in binding.scaled_out.items() if other != name}
     return replace(binding, scaled_out=scaled_out)
 

@@ -163,6 +163,10 @@ def release(view: View, volume: str, target: api.Node | None) -> tuple[Binding, 
     """
     bindings = Bindings(view)
     binding, target_id = bindings.get(volume), target.id if target else ""
+    is_disputed = bool(bindings.copies_since_backup(binding))
+    binding = replace(binding, known_at_backup=())
+    if is_disputed and any(copy.node_id == target_id for copy in binding.copies):
+        return binding, []  # The operator confirms a restored binding as it is.
     undecided = []
     for name, ids in sorted(_unbound_services(bindings, volume).items()):
         if len(ids) == 1:

@@ -55,12 +55,16 @@ class Binding(Struct, frozen=True):
 
     `scaled_out` has, by a service's name, the ids of the nodes on which it has had the volume while
     it had several replicas. The entry goes when its only task runs with its bound copy again.
+
+    `known_at_backup` is empty unless the binding was restored from a backup and is not confirmed
+    yet. It then has the ids of the nodes that had the volume according to that backup.
     """
 
     volume: str
     copies: tuple[Copy, ...] = ()
     abandoned: tuple[str, ...] = ()
     scaled_out: dict[str, tuple[str, ...]] = {}
+    known_at_backup: tuple[str, ...] = ()
 
     def node_of(self, service_name: str) -> str:
         """Return the id of the node to whose copy a service is bound, or ""."""

@@ -161,6 +161,21 @@ class Bindings:
         ids = (node.id for node in self.view.all(api.Node))
         return [id for id in ids if volume in self._report(id, volumes.LOCAL_VOLUMES_LABEL)]
 
+    def copies_since_backup(self, binding: Binding) -> list[str]:
+        """Return the ids of the nodes that report a copy which a restored binding does not know."""
+        if not binding.known_at_backup:
+            return []
+        known = {*binding.known_at_backup, *(copy.node_id for copy in binding.copies)}
+        known.update(*binding.scaled_out.values())
+        return [id for id in self.reporting(binding.volume) if id not in known]
+
+    @cached_property
+    def awaits_reports(self) -> bool:
+        """True if a node has neither registered with this leader nor been declared down."""
+        settled = api.NodeStatus.State.READY, api.NodeStatus.State.DOWN
+        nodes = (node for node in self.view.all(api.Node) if node.HasField("description"))
+        return any(node.status.state not in settled for node in nodes)
+
     def hostname(self, volume: str, node_id: str) -> str:
         """Return the name of a node, also of a removed one to which `volume` is bound."""
         if node := self.view.get(api.Node, node_id):

@@ -44,6 +44,9 @@ def requirement_of(
     bindings: Bindings, service: api.Service, names: list[str], slot: int
 ) -> Requirement | None:
     """Return the `requirement` of a task in `slot` of `service`, with the volumes `names`."""
+    for name in names:
+        if wait := wait_after_restore(bindings, bindings.get(name)):
+            return wait
     located = {name: ids for name in names if (ids := locate(bindings, name, service, slot))}
     if not located:
         return _beside_companions(bindings, service, names)
@@ -61,6 +64,21 @@ def requirement_of(
         )
         return Requirement(volume, frozenset(), " but ".join(places), advice)
     return _on_node(bindings, volume, nodes[0])
+
+
+def wait_after_restore(bindings: Bindings, binding: Binding) -> Requirement | None:
+    """Return a requirement that no node meets, if a restored binding may name an outdated copy."""
+    volume = binding.volume
+    if newer := bindings.copies_since_backup(binding):
+        hostnames = ", ".join(sorted(bindings.hostname(volume, id) for id in newer))
+        reason = f"volume {volume} has a copy on {hostnames} that the restored backup does not know"
+        advice = f"Choose the copy to use with `swarmctl volume release {volume} --node NODE`"
+    elif binding.known_at_backup and bindings.awaits_reports:
+        reason = f"volume {volume} may have moved since the restored backup"
+        advice = "The task waits until each node has reconnected or is down"
+    else:
+        return None
+    return Requirement(volume, frozenset(), reason, advice)
 
 
 def locate(bindings: Bindings, volume: str, service: api.Service, slot: int) -> list[str]:

@@ -18,8 +18,9 @@ from swarmd.cluster.controllers import transfers, volumes
 from swarmd.cluster.controllers.binder import VolumeBinder
 from swarmd.cluster.controllers.bindingreaper import KEEP_SECONDS, BindingReaper
 from swarmd.cluster.model import templating
+from swarmd.cluster.model.restoredvolumes import mark_restored
 from swarmd.cluster.model.states import REJECTED_BY_ENFORCER
-from swarmd.cluster.model.transfers import Phase, Transfer
+from swarmd.cluster.model.transfers import TRANSFERS, Phase, Transfer
 from swarmd.cluster.model.volumes import (
     BINDINGS,
     EXCLUSIVE_VOLUMES_LABEL,
@@ -672,3 +673,77 @@ def test_mounts_are_not_read_again_for_each_volume(
         assert len(volumes.inventory(view)) == count
         list(volumes.deploy_warnings(view, next(iter(view.all(api.Service)))))
     assert 0 < reads[1] <= 11 * reads[0]
+
+
+def restore(swarm: Swarm) -> None:
+    snapshot = api.StoreSnapshot.FromString(swarm.store.save().SerializeToString())
+    mark_restored(snapshot)
+    swarm.store.restore(snapshot)
+
+
+def reconnect(swarm: Swarm, **reports: str) -> None:
+    for id, names in reports.items():
+        node = swarm.node(id)
+        node.status.state = api.NodeStatus.State.READY
+        node.description.engine.labels[LOCAL_VOLUMES_LABEL] = names
+        swarm.write(node)
+
+
+@pytest.mark.parametrize("choice", "bc")
+@pytest.mark.parametrize("was_moving", [False, True])
+def test_restored_task_waits_for_a_choice_if_a_copy_is_new(choice: str, was_moving: bool) -> None:
+    swarm = with_db_on_c()
+    if was_moving:
+        move = Transfer("move", ("data",), "c", ("b",), Phase.COPYING)
+        swarm.write(api.Extension(id="e", annotations={"name": TRANSFERS.name}))
+        swarm.write(TRANSFERS.new("move", "move", move))
+        swarm.report("b", "data")
+    restore(swarm)
+    assert not TRANSFERS.all(swarm.store.view())
+    reconnect(swarm, a="", c="data")
+    assert swarm.deploy(service("db", "data")) == "-"
+    reconnect(swarm, b="data")
+    assert swarm.places("db") == "-"
+    restore(swarm)  # A backup of the undecided state decides nothing.
+    reconnect(swarm, a="", b="data", c="data")
+    assert swarm.places("db") == "-"
+    assert "has a copy on b that the restored backup does not know" in swarm.error("db")
+    swarm.release("data", choice)
+    assert swarm.places("db") == choice
+
+
+def test_ordinary_restore_needs_no_operator() -> None:
+    swarm = with_db_on_c()
+    swarm.report("a", "data")
+    restore(swarm)
+    reconnect(swarm, a="data", c="data")
+    assert swarm.deploy(service("db", "data")) == "-"
+    swarm.lose("b")
+    assert swarm.places("db") == "c"
+
+
+@pytest.mark.parametrize(("report", "place"), [("", "c"), ("data", "-")])
+def test_running_task_confirms_a_restored_binding_unless_a_copy_is_new(
+    report: str, place: str
+) -> None:
+    swarm = with_db_on_c()
+    swarm.deploy(service("db", "data"))
+    restore(swarm)
+    reconnect(swarm, a="", c="data")
+    assert swarm.places("db") == "c"
+    assert VolumeBinder().plan(swarm.store.view(), "db", a_context()).wake_at
+    reconnect(swarm, b=report)
+    assert swarm.places("db") == "c"
+    swarm.remove("db")
+    swarm.report("b", "data")
+    assert swarm.deploy(service("db", "data")) == place
+
+
+def test_confirming_a_restored_binding_keeps_its_other_copies() -> None:
+    swarm = Swarm()
+    assert swarm.deploy(service("x", "v", on="b"), service("y", "v", on="c")) == "bc"
+    swarm.remove("x", "y")
+    restore(swarm)
+    reconnect(swarm, a="v", b="v", c="v")
+    swarm.release("v", "b")
+    assert swarm.deploy(service("x", "v"), service("y", "v")) == "bc"
