@@ -177,9 +177,9 @@ def restore(client: Client, options: Options, path: str) -> None:
             warn(
                 "WARNING: a volume that was moved or released since the backup is bound to its OLD "
                 "copy again. New tasks wait for your choice if a node reports a new copy. They "
-                "do NOT wait if that node is down or a Docker Engine, or had a copy at the time of "
-                "the backup; nor do tasks that were starting then. In these cases, scale the "
-                "services to 0 now, and run "
+                "do NOT wait if that node is down, is a former manager or a Docker Engine, or had "
+                "a copy at the time of the backup; nor do tasks that were starting then. In these "
+                "cases, scale the services to 0 now, and run "
                 "`swarmctl volume release VOLUME --node NODE` with the node of the newer copy."
             )
     with suppress(CliError):  # the restore has still succeeded
