@@ -31,6 +31,8 @@ LINGER_SECONDS = 30.0
 # Clients such as `nc` end their direction right after the request, and then read the response. That
 # looks like a client that has gone, so the response gets only so many seconds from the request on.
 HALF_CLOSED_SECONDS = 2.0
+# Maximum bytes of the pipelined requests that wait behind a connection's next request.
+PIPELINED_BYTES_MAX = 1 << 17
 
 
 class Handler(web.RequestHandler):
@@ -83,6 +85,7 @@ class Handler(web.RequestHandler):
             end = _upgrade_end(data) if b"pgrade:" in data else None
             if end is None:
                 super().data_received(data)
+                self.limit_pipelining()
                 return
             self._held = b""
             self._body_left = end
@@ -90,11 +93,28 @@ class Handler(web.RequestHandler):
             part, data = data[: self._body_left], data[self._body_left :]
             self._body_left -= len(part)
             super().data_received(part)
+            self.limit_pipelining()
         if data:
             self._held += data
             if len(self._held) > _PENDING_BYTES_MAX and not self._holding_paused:
                 self._holding_paused = True
                 self._pause()
+
+    def limit_pipelining(self) -> None:
+        """End the connection if its waiting requests exceed `PIPELINED_BYTES_MAX`.
+
+        aiohttp reads and decompresses 32 requests ahead, before any handler can count them.
+        """
+        if len(self._messages) <= 1 or self.transport is None:
+            return
+        size = 0
+        for head, body in list(self._messages)[1:]:
+            headers = getattr(head, "raw_headers", ())  # a malformed request has none
+            size += body.total_bytes + sum(len(name) + len(value) for name, value in headers)
+        if size > PIPELINED_BYTES_MAX:
+            while len(self._messages) > 1:  # aiohttp may have been woken for the first
+                self._messages.pop()
+            self.transport.abort()
 
     def switch_to_raw(self, source: RawInput) -> None:
         """Make this connection a raw stream: pass all further input to `source`, not to aiohttp.
