@@ -19,6 +19,8 @@ from swarmd.cluster.store import View
 _State = api.TaskState
 _GOALS = {"started": "to start", "healthy": "to be healthy", "completed": "to complete"}
 _FAILED = (_State.FAILED, _State.REJECTED)
+# Whether a dependency is met, by the id of its service, its condition, and whether it is optional.
+_Results = dict[tuple[str, str, bool], bool]
 
 
 class DependencyCheck:
@@ -27,6 +29,7 @@ class DependencyCheck:
     def __init__(self, view: View) -> None:
         self._view = view
         self._reasons: dict[str, str] = {}
+        self._results: _Results = {}
         self.names: set[str] = set()
         """The lower-case names of the services that wait, and of their dependencies."""
 
@@ -34,22 +37,27 @@ class DependencyCheck:
         """Return the `waiting_reason` of a service. It is "" if there is no such service."""
         service = self._view.get(api.Service, service_id)
         if service is not None and service_id not in self._reasons:
-            self._reasons[service_id] = waiting_reason(self._view, service)
+            self._reasons[service_id] = waiting_reason(self._view, service, self._results)
             if self._reasons[service_id]:
                 self.names.add(service.spec.annotations.name.lower())
                 self.names.update(other.service.lower() for other in dependencies(service.spec))
         return self._reasons.get(service_id, "")
 
 
-def waiting_reason(view: View, service: api.Service) -> str:
+def waiting_reason(view: View, service: api.Service, results: _Results | None = None) -> str:
     """Return a text like "waiting for db to be healthy", or "" if all dependencies are met.
 
-    Services of the same stack are named as in its file.
+    Services of the same stack are named as in its file. Calls with the same `view` can share
+    `results`, so that a service's tasks are not read again for each mention of it.
     """
+    results = {} if results is None else results
     stack = service.spec.annotations.labels.get(NAMESPACE_LABEL)
     for dependency in dependencies(service.spec):
         other = view.named(api.Service, dependency.service)
-        if dependency.optional if other is None else _is_met(view, dependency, other):
+        key = (other.id if other else "", dependency.condition, dependency.optional)
+        if key not in results:
+            results[key] = _is_met(view, dependency, other) if other else dependency.optional
+        if results[key]:
             continue
         name = dependency.service.removeprefix(f"{stack}_") if stack else dependency.service
         text = f"waiting for {name} {_GOALS[dependency.condition]}"
