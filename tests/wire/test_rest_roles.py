@@ -1097,6 +1097,25 @@ async def test_volumes_of_all_slots_and_stored_bindings_count_against_the_limit(
     check_refused(reply, "limit:volumes=10001")
 
 
+async def test_long_volume_names_hide_no_others_from_the_limit(swarm: Swarm) -> None:
+    names = [f"a_{start}{number}" for start in ("x" * 260, "z") for number in range(100)]
+    options = {"Type": "volume", "VolumeOptions": {"Labels": {NAMESPACE_LABEL: "a"}}}
+    mounts = [
+        {"Source": name + "-{{.Task.Slot}}", "Target": f"/{number}", **options}
+        for number, name in enumerate(names)
+    ]
+    spec = scaled("a_one", 100, **inside(Mounts=mounts))
+    reply = await swarm.create(await swarm.deployer(), "service", spec)
+    check_refused(reply, "limit:volumes=10000")
+
+
+async def test_a_deployers_dependencies_are_limited(swarm: Swarm) -> None:
+    spec = service("a_one", labels={"swarmd.depends-on": ",".join(["b_web"] * 1001)})
+    reply = await swarm.create(await swarm.deployer(), "service", spec)
+    assert reply.status == 400
+    assert "dependencies" in reply.message
+
+
 async def test_stored_files_and_their_copies_count_against_the_limit(swarm: Swarm) -> None:
     deployer = await swarm.deployer("limit:bytes=10000", "limit:networks=1")
     data = {"Data": base64.b64encode(bytes(4000)).decode()}

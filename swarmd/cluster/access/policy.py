@@ -143,6 +143,8 @@ def check_size(spec: api.ServiceSpec) -> None:
     lists = (container.mounts, networks, placement.constraints, placement.platforms)
     entries = sum(map(len, lists)) + sum(len(network.aliases) for network in networks)
     entries += len(_volume_group(spec.annotations))
+    if depends_on := spec.annotations.labels.get(labels.DEPENDS_ON_LABEL):
+        entries += depends_on.count(",") + 1
     if len(spec.annotations.name) > NAME_LENGTH_MAX:
         raise InvalidArgument(f"name must be {NAME_LENGTH_MAX} characters or fewer")
     if len(container.hostname) > HOSTNAME_LENGTH_MAX:
@@ -150,7 +152,7 @@ def check_size(spec: api.ServiceSpec) -> None:
     if entries > ENTRIES_MAX:
         raise InvalidArgument(
             f"only admins may give a service more than {ENTRIES_MAX} mounts, networks, aliases, "
-            "constraints, platforms and volumes in its group"
+            "dependencies, constraints, platforms and volumes in its group"
         )
     _check_bytes("service", spec, SERVICE_BYTES_MAX)
 

@@ -45,6 +45,7 @@ def volume_names(spec: api.ServiceSpec, view: View) -> set[str]:
     """Return the names of a service's volumes in all slots, up to `VOLUME_NAMES_MAX` of them.
 
     A name that differs by task or node keeps its template, and so counts once: it is never bound.
+    If there are more, placeholders fill the result up to that number.
     """
     name = spec.annotations.name
     stored = view.named(api.Service, name)
@@ -60,7 +61,10 @@ def volume_names(spec: api.ServiceSpec, view: View) -> set[str]:
         for source in sorted(sources)
         for slot in (slots if _SLOT in source else slots[:1])
     )
-    return set(islice(names, VOLUME_NAMES_MAX))
+    counted = set(islice(names, VOLUME_NAMES_MAX))
+    if next(names, None) is not None:  # equal names must not hide those that were not counted
+        counted.update([f"{name}/{number}" for number in range(len(counted), VOLUME_NAMES_MAX)])
+    return counted
 
 
 def _task_count(spec: api.ServiceSpec, view: View) -> int:
