@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from aiohttp import web
+from aiohttp import EMPTY_PAYLOAD, web
 from aiohttp.abc import AbstractStreamWriter
 
 from swarmd.base.aio import Tasks
@@ -33,6 +33,8 @@ LINGER_SECONDS = 30.0
 HALF_CLOSED_SECONDS = 2.0
 # Maximum bytes of the pipelined requests that wait behind a connection's next request.
 PIPELINED_BYTES_MAX = 1 << 17
+# Maximum bytes of a request's headers, as in nginx. aiohttp alone would accept 1 MB.
+REQUEST_HEAD_BYTES_MAX = 1 << 15
 
 
 class Handler(web.RequestHandler):
@@ -46,8 +48,10 @@ class Handler(web.RequestHandler):
     __slots__ = (
         "_body_left",
         "_half_closed",
+        "_head_bytes",
         "_held",
         "_holding_paused",
+        "_last_body",
         "_received_at",
         "asked",
         "client",
@@ -71,6 +75,8 @@ class Handler(web.RequestHandler):
         self.lost_callbacks: list[Callable[[], object]] = []
         self._held: bytes | None = None
         self._body_left = 0
+        self._last_body = EMPTY_PAYLOAD  # of the newest request whose head is complete
+        self._head_bytes = 0  # received since the end of that body
         self._received_at = float("-inf")
         self._half_closed: asyncio.TimerHandle | None = None  # ends the connection
         self._holding_paused = False
@@ -84,37 +90,43 @@ class Handler(web.RequestHandler):
         if self._held is None:
             end = _upgrade_end(data) if b"pgrade:" in data else None
             if end is None:
-                super().data_received(data)
-                self.limit_pipelining()
+                self._parse(data)
                 return
             self._held = b""
             self._body_left = end
         if self._body_left:
             part, data = data[: self._body_left], data[self._body_left :]
             self._body_left -= len(part)
-            super().data_received(part)
-            self.limit_pipelining()
+            self._parse(part)
         if data:
             self._held += data
             if len(self._held) > _PENDING_BYTES_MAX and not self._holding_paused:
                 self._holding_paused = True
                 self._pause()
 
-    def limit_pipelining(self) -> None:
-        """End the connection if its waiting requests exceed `PIPELINED_BYTES_MAX`.
+    def _parse(self, data: bytes) -> None:
+        waiting, is_head = len(self._messages), self._last_body.is_eof()
+        super().data_received(data)
+        if len(self._messages) > waiting:
+            self._last_body, self._head_bytes = self._messages[-1][1], 0
+        elif is_head:
+            self._head_bytes += len(data)
+        self.limit_backlog()
 
-        aiohttp reads and decompresses 32 requests ahead, before any handler can count them.
+    def limit_backlog(self) -> None:
+        """End the connection if it holds too much input that no handler has counted yet.
+
+        aiohttp reads and decompresses 32 requests ahead. Its flow control limits the body of the
+        next request.
         """
-        if len(self._messages) <= 1 or self.transport is None:
-            return
-        size = 0
-        for head, body in list(self._messages)[1:]:
-            headers = getattr(head, "raw_headers", ())  # a malformed request has none
-            size += body.total_bytes + sum(len(name) + len(value) for name, value in headers)
-        if size > PIPELINED_BYTES_MAX:
+        heads = [_header_bytes(head) for head, _ in self._messages]
+        bodies = [body.total_bytes for _, body in self._messages]
+        is_too_large = max([self._head_bytes, *heads]) > REQUEST_HEAD_BYTES_MAX
+        if is_too_large or sum(heads[1:] + bodies[1:]) > PIPELINED_BYTES_MAX:
             while len(self._messages) > 1:  # aiohttp may have been woken for the first
                 self._messages.pop()
-            self.transport.abort()
+            if self.transport is not None:
+                self.transport.abort()
 
     def switch_to_raw(self, source: RawInput) -> None:
         """Make this connection a raw stream: pass all further input to `source`, not to aiohttp.
@@ -142,7 +154,7 @@ class Handler(web.RequestHandler):
         if held is not None and self.raw is None and self.transport is not None:
             self._resume()
             if held:
-                super().data_received(held)
+                self._parse(held)
         if self._half_closed is not None and not self._messages:
             self.close()
 
@@ -187,6 +199,11 @@ class Handler(web.RequestHandler):
         callbacks, self.lost_callbacks = self.lost_callbacks, []
         for callback in callbacks:
             callback()
+
+
+def _header_bytes(head: object) -> int:
+    headers = getattr(head, "raw_headers", ())  # a malformed request has none
+    return sum(len(name) + len(value) for name, value in headers)
 
 
 def _upgrade_end(data: bytes) -> int | None:

@@ -80,7 +80,7 @@ async def _respond(handle: RequestHandler, request: web.BaseRequest) -> web.Stre
     connection = request.protocol
     assert isinstance(connection, Handler)
     connection.asked, connection.request = True, request
-    connection.limit_pipelining()  # for those that were parsed after a refused upgrade
+    connection.limit_backlog()  # for requests that were parsed after a refused upgrade
     try:
         if "Upgrade" in request.headers and "Transfer-Encoding" in request.headers:
             # What follows the head of an upgrade is held back, so this body would never arrive.

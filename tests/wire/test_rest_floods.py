@@ -142,3 +142,19 @@ async def test_pipelined_requests_are_limited(
         await connection.reader.readuntil(b"200 OK")
     await connection.ended()
     leader.gate.set()
+
+
+def head_with(kilobytes: int) -> bytes:
+    """Return the head of a request with so many kB of headers, without the final empty line."""
+    headers = (b"X-%d: %s\r\n" % (number, b"x" * 1000) for number in range(kilobytes))
+    return b"GET /_ping HTTP/1.1\r\nHost: api\r\n" + b"".join(headers)
+
+
+@pytest.mark.parametrize("end", [b"", b"\r\n"], ids=["unfinished", "complete"])
+async def test_headers_are_limited_for_each_request(leader: SlowLeader, end: bytes) -> None:
+    connection = await leader.manager.connect(leader.user)
+    for _ in range(3):
+        connection.writer.write(head_with(25) + b"\r\n")
+        await connection.reader.readuntil(b"200 OK")
+    connection.writer.write(head_with(40) + end)
+    await connection.ended()
