@@ -31,6 +31,8 @@ class RawServer(web.Server):
 
     def __init__(self, handle: RequestHandler, **settings: Any) -> None:
         """`settings`: further arguments of `aiohttp.web.Server`."""
+        # aiohttp stops reading a body when twice this size is unread.
+        settings.setdefault("read_bufsize", SMALL_BODY_BYTES // 2)
         super().__init__(partial(_respond, handle), access_log=None, **settings)
 
     @classmethod
