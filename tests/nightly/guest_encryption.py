@@ -101,10 +101,13 @@ def test_no_plain_text_leaves_a_damaged_host(lab: ServiceLab, damage: str) -> No
 
 
 def test_plain_text_is_not_accepted(lab: ServiceLab) -> None:
-    _, b = lab.nodes
+    a, b = lab.nodes
+    wait_connected(lab)
     responder = b.containers["on-b"].responder
     assert responder is not None
     with open_socket(lab.lan.host("outside"), socket.SOCK_DGRAM) as udp:
+        udp.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, True)
+        udp.bind((a.host.ip, 0))  # VXLAN from any address but a node's is dropped in both networks
         for vni, net in ((SECRET_VNI, 1), (PLAIN_VNI, 2)):
             packet = udp_packet(f"10.0.{net}.10", f"10.0.{net}.11", b"injected %d" % vni)
             inner = frame(f"02:42:0a:00:0{net}:0a", f"02:42:0a:00:0{net}:0b", packet)
