@@ -39,6 +39,8 @@ class RoleLimits(Struct, frozen=True):
     """An older connection takes no new calls, and is closed at twice this age."""
     connection_bytes_max: int | None = None
     """A connection is closed when it has sent this much in all, which bounds its memory."""
+    pending_frames_max: int | None = None
+    """A connection is closed when it has sent more HTTP/2 frames since a call reached a handler."""
 
 
 class Limits(Struct, frozen=True):
@@ -64,6 +66,7 @@ class Limits(Struct, frozen=True):
         queued_calls_max=512,
         age_seconds=30.0,
         connection_bytes_max=192 << 10,
+        pending_frames_max=64,
     )
     # A worker opens one stream for each log that it sends. Its largest message is the description
     # of the node: 256 KiB at most.

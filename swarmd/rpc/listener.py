@@ -32,6 +32,7 @@ from swarmd.rpc import address
 from swarmd.rpc.admission import HandshakeQueue
 from swarmd.rpc.anchors import Anchors
 from swarmd.rpc.backend import ClientInfo, GrpcBackend
+from swarmd.rpc.frames import FrameLimit
 from swarmd.rpc.handlers import Handlers
 from swarmd.rpc.identity import subject_of
 from swarmd.rpc.limits import FILES_PER_CONNECTION, Limits, RoleLimits
@@ -233,6 +234,9 @@ class TlsListener:
                 connection.meter = FrameMeter(client.account, connection.drop)
                 client.on_call = partial(self._queue.started, connection.key)
                 self._queue.starting(connection.key)
+            elif group.limits.pending_frames_max is not None:
+                connection.frame_limit = FrameLimit(group.limits.pending_frames_max)
+                client.on_call = connection.frame_limit.reset
             self._tasks.spawn(self._relay(connection, group.backend), "rpc-connection")
 
     async def _relay(self, connection: _Connection, backend: GrpcBackend) -> None:
@@ -350,6 +354,7 @@ class _Connection(TlsConnection):
         self.dropped = ""  # the limit that has closed it
         self.ended_event = asyncio.Event()
         self.meter: FrameMeter | None = None  # for a worker
+        self.frame_limit: FrameLimit | None = None  # for a client without a certificate
         self._hello = b""  # the first bytes, until the handshake begins
         self._waiting: asyncio.TimerHandle | None = None
 
@@ -397,6 +402,8 @@ class _Connection(TlsConnection):
     def deliver(self, data: bytes) -> None:
         if self.meter is not None:
             self.meter.received(data)
+        if self.frame_limit is not None and not self.frame_limit.allows(data):
+            self.drop("too many frames without a certificate")
         if not self.dropped:
             super().deliver(data)
 

@@ -8,7 +8,6 @@ handlers add the messages that they hold. All amounts are bytes of this process'
 from __future__ import annotations
 
 import asyncio
-import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from weakref import WeakValueDictionary
@@ -16,6 +15,7 @@ from weakref import WeakValueDictionary
 from msgspec import Struct
 
 from swarmd.base.errors import ResourceExhausted
+from swarmd.rpc import frames
 
 TOO_MUCH_MEMORY = "this node holds too much of the manager's memory"
 # The buffers of TLS, of the relay and of gRPC, if the worker reads nothing.
@@ -28,10 +28,6 @@ SMALL_MESSAGE_BYTES = 4 << 10
 # What a worker abandons is not freed at once: a cancelled call still waits for the event loop.
 RELEASE_SECONDS = 5.0
 
-_FRAME_HEAD = struct.Struct(">IBI")  # length and type, flags, stream: RFC 9113, section 4.1
-_DATA, _HEADERS, _RST_STREAM, _WINDOW_UPDATE = 0, 1, 3, 8
-_END_STREAM, _PADDED = 0x1, 0x8
-_PREFACE_BYTES = 24
 _PREFIX_BYTES = 5  # of a gRPC message: a flag, and its length
 
 
@@ -118,41 +114,6 @@ class Accounts:
         )
 
 
-class _Frames:
-    """Finds the HTTP/2 frames in one direction of a connection. It validates nothing."""
-
-    __slots__ = ("_head", "_left", "_stream_id")
-
-    def __init__(self, skip_bytes: int) -> None:
-        self._head = b""
-        self._left = skip_bytes  # of the current frame's payload
-        self._stream_id = 0  # of the current frame, if that is DATA
-
-    def feed(
-        self,
-        data: bytes,
-        on_frame: Callable[[int, int, int], None],
-        on_data: Callable[[int, memoryview], None] | None = None,
-    ) -> None:
-        """Report each frame's type, flags and stream id, and each piece of a stream's data."""
-        view = memoryview(self._head + data)
-        while view:
-            if self._left:
-                piece, view = view[: self._left], view[self._left :]
-                self._left -= len(piece)
-                if self._stream_id and on_data is not None:
-                    on_data(self._stream_id, piece)
-            elif len(view) >= _FRAME_HEAD.size:
-                first, flags, stream_id = _FRAME_HEAD.unpack_from(view)
-                view, stream_id = view[_FRAME_HEAD.size :], stream_id & 0x7FFFFFFF
-                self._left, kind = divmod(first, 256)
-                self._stream_id = stream_id if kind == _DATA else 0
-                on_frame(kind, flags, stream_id)
-            else:
-                break
-        self._head = bytes(view)
-
-
 class _Stream(Struct):
     charged: int = 0
     unread: int = 0  # received since gRPC last asked for more, which it does when a handler reads
@@ -190,7 +151,8 @@ class FrameMeter:
     def __init__(self, account: Account, close: Callable[[str], None]) -> None:
         """`close` closes the connection, and takes the reason. It may be called at once."""
         self._account, self._close = account, close
-        self._received, self._sent = _Frames(_PREFACE_BYTES), _Frames(0)
+        self._received = frames.FrameScanner(frames.PREFACE_BYTES)
+        self._sent = frames.FrameScanner(0)
         self._streams: dict[int, _Stream] = {}
         account.closers.add(close)
         account.charge(CONNECTION_BYTES)
@@ -210,11 +172,11 @@ class FrameMeter:
         self._account.release_later(sum(stream.charged for stream in self._streams.values()))
 
     def _on_received(self, kind: int, flags: int, stream_id: int) -> None:
-        if kind == _HEADERS and stream_id not in self._streams:
+        if kind == frames.HEADERS and stream_id not in self._streams:
             self._update(self._streams.setdefault(stream_id, _Stream()))
-        elif kind == _RST_STREAM and stream_id in self._streams:
+        elif kind == frames.RST_STREAM and stream_id in self._streams:
             self._account.release_later(self._streams.pop(stream_id).charged)
-        elif kind == _DATA and flags & _PADDED:  # it would hide where messages end
+        elif kind == frames.DATA and flags & frames.PADDED:  # it would hide where messages end
             self._close("padded data, which gRPC does not support")
 
     def _on_data(self, stream_id: int, data: memoryview) -> None:
@@ -225,9 +187,9 @@ class FrameMeter:
     def _on_sent(self, kind: int, flags: int, stream_id: int) -> None:
         if stream_id not in self._streams:
             return
-        if kind == _RST_STREAM or (kind == _HEADERS and flags & _END_STREAM):
+        if kind == frames.RST_STREAM or (kind == frames.HEADERS and flags & frames.END_STREAM):
             self._account.charge(-self._streams.pop(stream_id).charged)
-        elif kind == _WINDOW_UPDATE:
+        elif kind == frames.WINDOW_UPDATE:
             stream = self._streams[stream_id]
             stream.unread, stream.is_awaited = 0, True
             self._update(stream)

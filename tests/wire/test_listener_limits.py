@@ -580,6 +580,30 @@ async def test_an_anonymous_connection_does_not_last(limits: Limits, data: bytes
         writer.close()
 
 
+async def test_a_flood_of_cancelled_calls_ends_an_anonymous_connection(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """They would keep gRPC's threads from sending Raft's heartbeats."""
+    caplog.set_level(logging.INFO)
+    resets = b"".join(
+        h2peer.headers(stream, "CA/GetRootCACertificate") + h2peer.number("RST_STREAM", stream, 8)
+        for stream in range(1, 100, 2)
+    )
+    async with served() as at:
+        reader, writer = await raw_connection(at.server.port, Credentials(at.root.pem))
+        writer.write(h2peer.HELLO + resets)
+        await ended(reader)
+        writer.close()
+        await eventually(lambda: "too many frames without a certificate" in caplog.text)
+
+
+async def test_an_anonymous_client_can_poll_on_one_connection() -> None:
+    async with served() as at, dialled(at.server, Credentials(at.root.pem)) as client:
+        for _ in range(100):
+            await call(client, "CA/GetRootCACertificate")
+        assert len({seen.peer.remote_addr for seen in at.seen[-100:]}) == 1
+
+
 @pytest.mark.parametrize("role", ["", "swarm-worker"])
 async def test_a_message_that_is_too_large_is_refused_by_its_length(role: str) -> None:
     """Otherwise the server would hold all of it in memory first."""

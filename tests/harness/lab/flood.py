@@ -52,6 +52,7 @@ ATTACKS: dict[str, tuple[int, bool, Callable[[], bytes]]] = {
     "unfinished requests": (300, True, lambda: _calls(4, _unfinished)),
     "unread responses": (300, True, lambda: _calls(800, lambda at: h2peer.call(at, ROOT_CALL))),
     "rapid reset": (300, True, lambda: _calls(800, _reset)),
+    "resets within the frame limit": (300, True, lambda: _calls(20, _reset)),
     "pings": (300, True, lambda: h2peer.HELLO + h2peer.frame("PING", 0, bytes(8)) * 10_000),
     "no text": (300, True, lambda: _calls(4, _not_text)),
 }
