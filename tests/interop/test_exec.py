@@ -182,11 +182,11 @@ def test_a_terminal_in_tmux(lab: Lab) -> None:
             error.add_note(tmux("capture-pane", "-p"))
             raise
 
-    shell = shlex.join(swarmctl(lab, "task", "exec", "-it", "web", "sh"))
+    shell = shlex.join(swarmctl(lab, "task", "exec", "-it", "-e", "PS1=prompt> ", "web", "sh"))
     outer = f'a=$(stty -g); {shell}; s=$?; [ "$a" = "$(stty -g)" ] && echo "restored $s"; cat'
     tmux("new-session", "-d", "-x", "91", "-y", "33", outer)
     try:
-        shows("/ #")
+        shows("prompt>")
         shows("33 91", "stty size", "Enter")
         shows("2 up", "echo $((1+1)) up; until stty size | grep '^40'; do sleep .1; done", "Enter")
         tmux("resize-window", "-x", "120", "-y", "40")
