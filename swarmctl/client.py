@@ -11,13 +11,15 @@ import socket
 import ssl
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import urlencode
 
 from swarmctl import __version__
 from swarmctl.endpoint import DaemonAddress, open_socket
 from swarmctl.errors import ApiError, CliError, ConnectError
-from swarmctl.ssh import CommandSocket
+
+if TYPE_CHECKING:
+    from swarmctl.ssh import CommandSocket
 
 DEFAULT_API_VERSION = "1.50"
 OLDEST_API_VERSION = "1.24"  # assumed for a daemon that does not report its version
@@ -121,10 +123,10 @@ class _Connection(http.client.HTTPConnection):
     def connect(self) -> None:
         self.stop_ssh()
         self.sock = open_socket(self._endpoint)
-        if isinstance(self.sock, CommandSocket):
+        if self._endpoint.scheme == "ssh":
             # http.client closes its socket before it reads a connection's last body. It gets a
             # duplicate, so that this does not end ssh.
-            self.ssh = self.sock
+            self.ssh = cast("CommandSocket", self.sock)
             self.sock = socket.fromfd(self.ssh.fileno(), self.ssh.family, self.ssh.type)
 
     def stop_ssh(self) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Mapping
-from hashlib import sha256
 from typing import Any
 
 from swarmctl.errors import CliError
@@ -54,6 +53,8 @@ def load(name: str, env: Mapping[str, str]) -> tuple[str, bool, str]:
 
     The folder is "" if there are none. Raises CliError with docker's text.
     """
+    from hashlib import sha256  # its import would delay every command
+
     own = sha256(name.encode()).hexdigest()
     root = os.path.join(settings_folder(env), "contexts")
     path = os.path.join(root, "meta", own, "meta.json")

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from swarmctl import contexts, ssh
+from swarmctl import contexts
 from swarmctl.errors import CliError
 
 SYSTEM_SOCKET = "/run/swarmd/swarmd.sock"
@@ -135,6 +135,8 @@ def _tls_paths(folder: str, explicit: Sequence[str], verify: bool) -> TLSPaths:
 def open_socket(endpoint: DaemonAddress) -> socket.socket:
     """Connect to the daemon without sending anything. Raises `OSError`, CliError."""
     if endpoint.scheme == "ssh":
+        from swarmctl import ssh  # its imports would delay every command
+
         return ssh.CommandSocket(ssh.command(endpoint.url, endpoint.ssh_options))
     if endpoint.scheme == "unix":
         local = socket.socket(socket.AF_UNIX)

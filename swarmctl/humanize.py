@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 import unicodedata
 from collections.abc import Iterable
@@ -65,6 +64,8 @@ def ago(stamp: str, now: float) -> str:
 
 def one_of(noun: str, wrong: str, names: Iterable[str]) -> str:
     """Return a hint with those of `names` that are most like `wrong`, for an error."""
+    import difflib  # its import would delay every command
+
     known = set(names)
     similar = difflib.get_close_matches(wrong, known) or sorted(known, key=natural_key)[:3]
     return f"name a {noun}, such as {', '.join(similar)}" if known else f"there is no {noun} yet"

@@ -60,6 +60,7 @@ def test_a_command_imports_no_other_command(words: list[str], env: dict[str, str
     imported = set(re.findall(r"^import 'swarmctl\.([\w.]+)'", shown, re.MULTILINE))
     assert "commands.service.listing" in imported
     assert not imported & {"commands.service.manage", "commands.node", "commands.swarm", "stack"}
+    assert not imported & {"ssh", "commands.service.schedule"}
 
 
 # -- completion ------------------------------------------------------------------------

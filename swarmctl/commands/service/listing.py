@@ -12,7 +12,6 @@ from swarmctl import images
 from swarmctl.clickext import Command
 from swarmctl.client import Client
 from swarmctl.commands.lookup import node_path, own_node, service_names
-from swarmctl.commands.service import schedule
 from swarmctl.commands.service.ports import shown
 from swarmctl.commands.task_table import print_tasks, task_table_options
 from swarmctl.errors import CliError
@@ -38,7 +37,8 @@ MODES = {
     "GlobalJob": "global job",
 }
 _COLUMNS = ("ID", "Name", "Mode", "Replicas", "Image", "Ports")
-_TITLES = {name: name.upper() for name in _COLUMNS} | schedule.TITLES
+_RUN_TITLES = {"Schedule": "SCHEDULE", "NextRun": "NEXT RUN", "LastRun": "LAST RUN"}
+_TITLES = {name: name.upper() for name in _COLUMNS} | _RUN_TITLES
 _RAW = {name.lower(): name for name in _COLUMNS}
 _LISTING = Listing(_TITLES, _COLUMNS, _RAW)
 _LISTING_WITH_RUNS = Listing(_TITLES, (*_COLUMNS, "NextRun", "LastRun"), _RAW)
@@ -68,7 +68,7 @@ def list_services(client: Client, filters: Filters, quiet: bool) -> list[Service
 def print_services(services: Sequence[Service], output_format: str, quiet: bool) -> None:
     """Print services as `service ls` does. Runs are shown only if there is a scheduled job."""
     scheduled = any("Schedule" in service for service in services)
-    with_runs = scheduled or any(f".{field}" in output_format for field in schedule.TITLES)
+    with_runs = scheduled or any(f".{field}" in output_format for field in _RUN_TITLES)
     rows = [_row(service, with_runs) for service in services]
     (_LISTING_WITH_RUNS if scheduled else _LISTING).print(rows, output_format, quiet)
 
@@ -107,6 +107,14 @@ def _replicas(service: Service, mode: str) -> str:
     return f"{text} (max {most} per node)" if most and mode == "Replicated" else text
 
 
+def _run_cells(service: Service) -> dict[str, str]:
+    if service.get("Schedule") is None:
+        return dict.fromkeys(_RUN_TITLES, "")
+    from swarmctl.commands.service import schedule  # its imports would delay every list
+
+    return schedule.cells(service["Schedule"], time.time())
+
+
 def _row(service: Service, with_runs: bool) -> Struct:
     spec = service["Spec"]
     mode = next((name for name in MODES if name in spec.get("Mode", {})), "")
@@ -120,7 +128,7 @@ def _row(service: Service, with_runs: bool) -> Struct:
             "Replicas": _replicas(service, mode),
             "Image": images.shown(image),
             "Ports": shown(service.get("Endpoint", {}).get("Ports") or []),
-            **(schedule.cells(service, time.time()) if with_runs else {}),
+            **(_run_cells(service) if with_runs else {}),
         },
     )
 

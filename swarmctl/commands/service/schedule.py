@@ -16,7 +16,6 @@ from swarmd.gocompat.times import parse_time
 from swarmd.gocompat.units import age_text
 
 Json = dict[str, Any]
-TITLES = {"Schedule": "SCHEDULE", "NextRun": "NEXT RUN", "LastRun": "LAST RUN"}
 _FLAGS = {label.removeprefix("swarmd."): label for label in LABELS}
 
 
@@ -58,13 +57,11 @@ def waiting_text(service: Json) -> str:
     return f"scheduled; next run at {_local(schedule['NextRun'], schedule)}"
 
 
-def cells(service: Json, now: float) -> dict[str, str]:
+def cells(schedule: Json, now: float) -> dict[str, str]:
     """Return the columns `Schedule`, `NextRun` and `LastRun` of `service ls` for one service.
 
-    All are "" if the service has no schedule. `now` is in seconds since the epoch.
+    `schedule` is the service's field `Schedule`. `now` is in seconds since the epoch.
     """
-    if (schedule := service.get("Schedule")) is None:
-        return dict.fromkeys(TITLES, "")
     last = next(iter(schedule["Runs"]), None)
     return {
         "Schedule": schedule["Expression"],

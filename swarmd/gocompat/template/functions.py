@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import html
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeAlias
@@ -192,6 +191,8 @@ _JS |= {"&": "\\u0026", "=": "\\u003D", "\n": "\\u000A", "\r": "\\u000D", "\t": 
 
 
 def _html(*values: Value) -> str:
+    import html  # its import would delay every command of swarmctl
+
     return html.escape(_print(*values)).replace("&#x27;", "&#39;").replace("&quot;", "&#34;")
 
 

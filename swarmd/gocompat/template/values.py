@@ -7,7 +7,6 @@ Sequence (slice), and `Struct` for anything with named fields.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from decimal import Decimal
 from typing import TypeAlias, TypeGuard
 
 Value: TypeAlias = object
@@ -91,6 +90,8 @@ def truth(value: Value) -> bool:
 
 def number_text(value: float) -> str:
     """Write a float as Go's %v and %g do: the fewest digits, an exponent from 1e6 on."""
+    from decimal import Decimal  # its import would delay every command of swarmctl
+
     if value != value or value in (float("inf"), float("-inf")):
         return {float("inf"): "+Inf", float("-inf"): "-Inf"}.get(value, "NaN")
     sign, digits, exponent = Decimal(repr(value)).normalize().as_tuple()
