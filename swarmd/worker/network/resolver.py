@@ -106,7 +106,7 @@ class Resolver:
         self._zones: dict[str, Zone] = {}
         self._cache: dict[tuple[NameScope, bool, bytes], LocalResponse] = {}  # without the id
         self._queues: dict[str, deque[_Datagram]] = {}  # by task id, in the order of their turns
-        self._queued = asyncio.Event()
+        self._next_turn: asyncio.Handle | None = None  # scheduled while queries wait
         # A forwarded query has a socket for each upstream server.
         forwards_max = descriptors.share(1 / 2 / names.UPSTREAMS_MAX, FORWARDS_MAX)
         connections_max = descriptors.share(1 / 4, CONNECTIONS_MAX)
@@ -120,7 +120,7 @@ class Resolver:
         try:
             async with Tasks() as self._tasks:
                 try:
-                    await self._respond_in_turn(self._tasks)
+                    await asyncio.Event().wait()
                 finally:
                     self._tasks = None
         finally:
@@ -212,7 +212,7 @@ class Resolver:
             try:
                 query, sender = sock.recvfrom(names.QUERY_MAX_BYTES + 1)
             except OSError:
-                return
+                break
             client = self._by_address.get(sender[0])
             if client is None:
                 _unknown_source.inc()
@@ -220,27 +220,28 @@ class Resolver:
             queue = self._queues.setdefault(client.task.id, deque())
             if len(queue) < QUEUED_PER_CONTAINER_MAX:
                 queue.append(_Datagram(client, query, sock, sender))
-                self._queued.set()
             else:
                 _limited.inc()
+        if self._next_turn is None:
+            self._respond_in_turn()
 
-    async def _respond_in_turn(self, tasks: Tasks) -> None:
-        """Respond to one query of each container that waits, so that none can starve another."""
-        while True:
-            self._queued.clear()
-            while self._queues:
-                task_id = next(iter(self._queues))
-                queue = self._queues.pop(task_id)
-                datagram = queue.popleft()
-                if queue:
-                    self._queues[task_id] = queue
-                result = self._respond(datagram.client, datagram.query, tcp=False)
-                if isinstance(result, Forward):
-                    tasks.spawn(self._forward_datagram(datagram, result), "dns-forward")
-                elif result is not None:
-                    datagram.reply(result)
-                await asyncio.sleep(0)
-            await self._queued.wait()
+    def _respond_in_turn(self) -> None:
+        """Respond to one query. Containers take turns, so that none can starve another."""
+        self._next_turn = None
+        if not self._queues or self._tasks is None:
+            return
+        task_id = next(iter(self._queues))
+        queue = self._queues.pop(task_id)
+        datagram = queue.popleft()
+        if queue:
+            self._queues[task_id] = queue
+        if self._queues:
+            self._next_turn = asyncio.get_running_loop().call_soon(self._respond_in_turn)
+        result = self._respond(datagram.client, datagram.query, tcp=False)
+        if isinstance(result, Forward):
+            self._tasks.spawn(self._forward_datagram(datagram, result), "dns-forward")
+        elif result is not None:
+            datagram.reply(result)
 
     async def _forward_datagram(self, datagram: _Datagram, forward: Forward) -> None:
         response = await self._forward(datagram.client, datagram.query, tcp=False)
