@@ -44,14 +44,13 @@ class ServiceProcess:
 
         Raises `Unavailable` with a text that says what to do.
         """
-        missing = requirements.missing_requirements()
         try:
             status = await self.client.status()
         except Unavailable:
-            if missing:
+            if missing := requirements.missing_requirements():
                 raise Unavailable("; ".join(missing)) from None
             return await self._start()
-        if status.version == protocol.SERVICE_VERSION or missing:
+        if status.version == protocol.SERVICE_VERSION or requirements.missing_requirements():
             return status
         log.info("replacing the network service of version %s", status.version)
         with suppress(ProcessLookupError):

@@ -26,6 +26,7 @@ _MS_BIND = 0x1000
 _NETLINK_NETFILTER = 12
 _NFT_MSG_GETGEN = 10 << 8 | 16
 _NLM_F_REQUEST = 1
+_SYSCTL_MAX_BYTES = 4096
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -105,10 +106,13 @@ class NetworkNamespace:
 
         def write() -> None:
             for name, value in settings.items():
-                path = Path("/proc/sys/net", name)
+                path = f"/proc/sys/net/{name}"
                 try:
-                    if path.read_text().strip() != value:
-                        path.write_text(value)
+                    # Each repair reads all settings, and a text file costs several times as much.
+                    with open(path, "rb", buffering=0) as file:
+                        found = file.read(_SYSCTL_MAX_BYTES)
+                    if found.strip() != value.encode():
+                        Path(path).write_text(value)
                 except FileNotFoundError:
                     pass
                 except OSError as error:

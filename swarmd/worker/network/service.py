@@ -92,6 +92,8 @@ class NetworkService:
         self._egress = EgressCheck(host, router)
         # The tasks as of the last pass: their containers may be on the devices that it left.
         self._connected: list[TaskConfig] = []
+        self._wanted = KernelState()
+        self._planned_for: tuple[object, ...] = ()  # the arguments of `plan`; never mutated
         self._passing = asyncio.Lock()
         self._changed = asyncio.Event()  # since the last pass began
         self._failure = ""  # of the last pass
@@ -385,13 +387,15 @@ class NetworkService:
         self._ports.reserve_for(node)
         ports = await self._hold_ports(published_ports(overlays, tasks), tasks)
         await self._resets.find(overlays, node.gossip_port, began)
-        host, former = self._kernel.facts, self._resets.destinations
+        host, former = self._kernel.facts, tuple(self._resets.destinations)
         numbers = bound_numbers(ports, self.config.bound_numbers)
         self.config.put_bound_numbers(self.config.bound_numbers | numbers)
         key = self.config.sender_key
-        wanted = plan(self._layout, node, tasks, overlays, ports, host, former, numbers, key)
+        inputs = self._layout, node, tasks, overlays, ports, host, former, numbers, key
+        if inputs != self._planned_for:  # most passes are repairs, with the same inputs
+            self._wanted, self._planned_for = plan(*inputs), inputs
         try:
-            await self._kernel.apply(wanted, spare_devices=began < self._adopting_until)
+            await self._kernel.apply(self._wanted, spare_devices=began < self._adopting_until)
         finally:
             self._note_broken_tasks()
             await self.resolver.update(node, tasks, records)
