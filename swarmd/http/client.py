@@ -27,7 +27,7 @@ from swarmd.http.tls import open_secured
 # Maximum size in bytes of a response head, and of a line in a chunked body. A longer one is an
 # error.
 HEAD_BYTES_MAX = 1 << 18
-_PIECE_BYTES_MAX = 1 << 16
+_PIECE_BYTES_MAX = 1 << 18
 # Maximum size in bytes of a body that is read as a whole (lists, info). An engine with thousands of
 # objects sends far less. A larger body is an error.
 _BODY_BYTES_MAX = 1 << 26
@@ -140,21 +140,22 @@ class Connection:
                 return head
 
     async def body(self) -> AsyncIterator[bytes]:
-        """Iterate over the response body as it arrives.
+        """Iterate over the response body as it arrives. Chunks that arrive together are joined.
 
         Raises ConnectionError if the body is incomplete or malformed.
         """
         while True:
+            chunks = []
             try:
-                event = self._parser.next_event()
+                while isinstance(event := self._parser.next_event(), h11.Data):
+                    chunks.append(event.data)
             except h11.RemoteProtocolError as error:
                 raise ConnectionError("engine response cut short") from error
-            if event is h11.NEED_DATA:
-                self._parser.receive_data(await self.reader.read(_PIECE_BYTES_MAX))
-            elif isinstance(event, h11.Data):
-                yield bytes(event.data)
-            else:
+            if chunks:
+                yield b"".join(chunks)
+            if event is not h11.NEED_DATA:
                 return
+            self._parser.receive_data(await self.reader.read(_PIECE_BYTES_MAX))
 
     async def whole(self, head: Head) -> bytes:
         """Return the whole response body. Raises a 502 `HTTPError` if it is too large."""

@@ -140,12 +140,7 @@ async def _send_body(request: web.BaseRequest, engine: Connection) -> None:
     framed = request.content_length is None
     try:
         async for piece in request.content.iter_any():
-            if framed:
-                engine.writer.write(b"%x\r\n" % len(piece))
-                engine.writer.write(piece)
-                engine.writer.write(b"\r\n")
-            else:
-                engine.writer.write(piece)
+            engine.writer.write(b"%x\r\n%b\r\n" % (len(piece), piece) if framed else piece)
             await engine.writer.drain()
         if framed:
             engine.writer.write(b"0\r\n\r\n")

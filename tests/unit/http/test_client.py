@@ -37,7 +37,7 @@ async def test_chunks_are_put_together() -> None:
     connection = answered(CHUNKED + b"5\r\nhello\r\n0A;x=y\r\n0123456789\r\n0\r\n\r\n")
     await connection.head()
     assert not connection.is_reusable
-    assert [piece async for piece in connection.body()] == [b"hello", b"0123456789"]
+    assert [piece async for piece in connection.body()] == [b"hello0123456789"]
     assert connection.is_reusable
 
 
