@@ -63,6 +63,9 @@ CREATE_GRACE_SECONDS = 10.0
 # How many past events a Docker Engine keeps.
 EVENTS_KEPT = 256
 _ACTIVE_STATES = ("running", "paused", "stopping")  # Only Podman has the last one.
+# Docker Engine sends these for each `docker exec` and each health check. They change no container:
+# a new health status has its own event.
+_EXEC_ACTIONS = ("exec_create", "exec_start", "exec_die")
 
 
 class EngineExecutor:
@@ -119,6 +122,8 @@ class EngineExecutor:
             changed("")
             async with aclosing(calls.lines("GET", target)) as events:
                 async for event in events:
+                    if str(event.get("Action")).partition(":")[0] in _EXEC_ACTIONS:
+                        continue
                     self._networks.attachments.on_event(event)
                     if id := task_of((event.get("Actor") or {}).get("Attributes") or {}):
                         changed(id)

@@ -122,6 +122,21 @@ async def test_a_task_is_pulled_created_started_and_cleared_up(tmp_path: Path) -
         await eventually(lambda: not place.engine.containers)
 
 
+async def test_a_command_in_a_container_is_not_a_change_of_it(tmp_path: Path) -> None:
+    changed: list[str] = []
+    async with a_place(tmp_path) as place, Tasks() as tasks:
+        for name in ("busy", "sick"):
+            place.engine.add(name, Labels={TASK_LABEL: name})
+            place.engine.container(name)["State"] = {"Status": "running"}
+        tasks.spawn(place.executor.follow(changed.append), "follow")
+        await eventually(lambda: place.engine.listeners == 2)  # the other one is the worker
+        for action in ("exec_create: sh -c true", "exec_start: sh -c true", "exec_die"):
+            await place.engine.becomes("busy", action)
+        await place.engine.becomes("sick", "health_status: unhealthy")
+        await eventually(lambda: "sick" in changed)
+        assert changed == ["", "sick"]
+
+
 async def test_a_task_that_waits_for_its_turn_is_created_and_not_started(tmp_path: Path) -> None:
     async with a_place(tmp_path) as place:
         place.assign(a_task(S.READY))
