@@ -103,8 +103,8 @@ class LineSorter:
 
         The lines of one stream of a task keep their order, also if its clock was set back.
         """
-        source = (message.context.task_id, message.stream)
-        time = (message.timestamp.seconds, max(message.timestamp.nanos, 0))
+        source, stamp = (message.context.task_id, message.stream), message.timestamp
+        time = (stamp.seconds, max(stamp.nanos, 0))
         if len(self._latest) >= _SOURCES_MAX:
             self._latest.clear()
         time = self._latest[source] = max(time, self._latest.get(source, time))
@@ -152,7 +152,7 @@ class LineSorter:
         if self._tail is not None:
             for _ in islice(merged, max(0, self._stored + len(self._lines) - self._tail)):
                 yield b""
-        for *_, text in merged:
+        for _, _, text in merged:
             yield text
 
     def _read(self, at: int, end: int) -> Iterator[_Line]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import aclosing, closing, suppress
 from functools import lru_cache
 from typing import Any
@@ -190,53 +190,55 @@ class _LogWriter:
         try:
             async with aclosing(_as_generator(messages)) as stream:
                 async for batch in stream:
-                    for message in batch.messages:
-                        if (line := self._joiner.add(message)) is not None:
-                            await self._take(line)
+                    await self._take(filter(None, map(self._joiner.add, batch.messages)))
                     await self._flush()
         except SwarmError as error:
             self._errors.append(error.status_text)
-        for line in self._joiner.take_all():
-            await self._take(line)
+        await self._take(self._joiner.take_all())
 
     async def _send_idle_lines(self) -> None:
         with suppress(OSError):
             while True:
                 await asyncio.sleep(UNFINISHED_LINE_SECONDS)
-                for line in self._joiner.take_idle():
-                    await self._take(line)
+                await self._take(self._joiner.take_idle())
                 await self._flush()
 
-    async def _take(self, message: api.LogMessage) -> None:
-        line = log_line(message, details=self._details, timestamps=self._timestamps)
-        text = line if self._tty else _framed(message.stream, line)
-        if self._sorter is None:
-            self._unsent.append(text)
-        else:
-            self._sorter.add(message, text)
-            try:
+    async def _take(self, messages: Iterable[api.LogMessage]) -> None:
+        for message in messages:
+            line = log_line(message, details=self._details, timestamps=self._timestamps)
+            text = line if self._tty else _framed(message.stream, line)
+            if self._sorter is None:
+                self._unsent.append(text)
+            else:
+                self._sorter.add(message, text)
                 if self._sorter.is_full:
-                    self._sorter.spill()
-            except OSError as error:
-                await self._send_sorted()
-                self._errors.append(
-                    f"the log is too large to be sorted ({error}), so its lines are not all in the "
-                    "order of time; ask for fewer with --since or --tail"
-                )
-        await self._count(_LINE_WORK * len(message.attrs) + len(line))
+                    await self._spill(self._sorter)
+            self._work += _LINE_WORK * (1 + len(message.attrs)) + len(line)
+            if self._work >= _ITERATION_WORK:
+                await self._pause()
+
+    async def _spill(self, sorter: LineSorter) -> None:
+        try:
+            sorter.spill()
+        except OSError as error:
+            await self._send_sorted()
+            self._errors.append(
+                f"the log is too large to be sorted ({error}), so its lines are not all in the "
+                "order of time; ask for fewer with --since or --tail"
+            )
 
     async def _send_sorted(self) -> None:
         sorter, self._sorter = self._sorter, None
         for text in sorter.texts() if sorter is not None else ():
             self._unsent.append(text)
-            await self._count(len(text))
+            self._work += _LINE_WORK + len(text)
+            if self._work >= _ITERATION_WORK:
+                await self._pause()
 
-    async def _count(self, work: int) -> None:
-        self._work += _LINE_WORK + work
-        if self._work >= _ITERATION_WORK:  # `write` only waits for a slow client
-            self._work = 0
-            await self._flush()
-            await asyncio.sleep(0)
+    async def _pause(self) -> None:
+        self._work = 0
+        await self._flush()
+        await asyncio.sleep(0)  # `write` only waits for a slow client
 
     async def _flush(self) -> None:
         data, self._unsent = b"".join(self._unsent), []
