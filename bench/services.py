@@ -119,6 +119,8 @@ class Swarm:
             count = row[key] - before[key]
             self.note(f"{name}: {key.replace('_', ' ')}", "per task", count / tasks)
         self.note(f"{name}: Raft entries", "per task", (self._raft_index() - first_entry) / tasks)
+        # A new session gets all its assignments again, which distorts the counts above.
+        self.note(f"{name}: sessions lost", "", row["losses"] - before["losses"])
 
     def _raft_index(self) -> int:
         """Return the index of the Raft log, which a new object gets as its version."""
