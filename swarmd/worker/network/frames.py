@@ -73,7 +73,7 @@ class FrameRules:
         self, overlay: Overlay, tasks: Collection[TaskConfig], virtual_ips: Iterable[IPv4Address]
     ) -> None:
         """Check the frames of a network other than ingress. `tasks` are all of this node."""
-        network, local, router = overlay.network, overlay.local, mac_of(overlay.balancer)
+        network, local, router = overlay.network, overlay.local.values(), mac_of(overlay.balancer)
         addresses = [
             overlay.balancer,
             *virtual_ips,
@@ -82,7 +82,7 @@ class FrameRules:
         routers = {str(address): router for address in addresses}
         self._routers |= routers
         owners = {str(ip): peer.record.mac for ip, peer in overlay.remote.items()}
-        owners |= {str(ip): own.attachment.effective_mac for ip, own in local.items()}
+        owners |= {own.attachment.address_text: own.attachment.effective_mac for own in local}
         owners |= routers
         for subnet in network.subnets:
             device = self._layout.lower_device(network, subnet)
@@ -91,7 +91,7 @@ class FrameRules:
             macs = {router}
             for task in tasks:
                 for attachment in task.attachments:
-                    if attachment.network.id == network.id and attachment.address in subnet.cidr:
+                    if attachment.network.id == network.id and attachment.subnet.vni == subnet.vni:
                         macs.add(mac := attachment.effective_mac)
                         if task.id not in self._key.exempt:
                             macs.add(secret := self._key.gateway_mac(task.id, network.id))

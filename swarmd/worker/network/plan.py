@@ -227,7 +227,7 @@ def _add_neighbours(state: KernelState, layout: Layout, overlay: Overlay) -> Non
     for local in overlay.local.values():
         if network.ingress and not local.task.connected[0].network.ingress:
             continue
-        device, address = gateway_device(local.subnet), str(local.attachment.address)
+        device, address = gateway_device(local.subnet), local.attachment.address_text
         router.add(Neighbour(device, address, local.attachment.effective_mac))
         if network.ingress:
             router.add(StaticRoute(device, f"{address}/32"))

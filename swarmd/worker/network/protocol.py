@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import enum
 import re
+from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network, ip_address
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
@@ -179,8 +180,11 @@ class NodeConfig(Struct, frozen=True):
     networks: tuple[AllocatedNetwork, ...] | None = ()
 
 
-class Attachment(Struct, frozen=True):
-    """A task's address in an overlay network, the ingress network included."""
+class Attachment(Struct, frozen=True, dict=True):
+    """A task's address in an overlay network, the ingress network included.
+
+    Its properties are cached, because each pass reads them several times for every task.
+    """
 
     network: Network
     address: IPv4Address
@@ -194,7 +198,19 @@ class Attachment(Struct, frozen=True):
     def __post_init__(self) -> None:
         _require_inside(self.network, self.address)
 
-    @property
+    @cached_property
+    def subnet(self) -> Subnet:
+        """Return the subnet that holds the address."""
+        subnet = self.network.subnet_of(self.address)
+        assert subnet is not None
+        return subnet
+
+    @cached_property
+    def address_text(self) -> str:
+        """Return the address in dotted notation."""
+        return str(self.address)
+
+    @cached_property
     def effective_mac(self) -> str:
         """Return the MAC that the container has, and that its peer record names."""
         return self.mac or mac_of(self.address)

@@ -72,7 +72,7 @@ class RouterRules:
     def add_task(self, task: TaskConfig) -> None:
         """Let a local container send, and let other nodes reach its mesh ports."""
         connected = task.connected
-        addresses = dict.fromkeys((str(attachment.address) for attachment in connected), "")
+        addresses = dict.fromkeys((attachment.address_text for attachment in connected), "")
         self._elements["local_addresses"] |= addresses
         if task.has_egress:
             self._elements["egress"] |= addresses
@@ -81,9 +81,7 @@ class RouterRules:
         if task.routes_replies:
             self._elements["routed_replies"] |= addresses
         for attachment in connected:
-            subnet = attachment.network.subnet_of(attachment.address)
-            assert subnet is not None
-            sender = f'"{gateway_device(subnet)}" . {attachment.effective_mac}'
+            sender = f'"{gateway_device(attachment.subnet)}" . {attachment.effective_mac}'
             # A reply leaves by the container's default route, whichever address it comes from.
             for address in addresses:
                 self._elements["containers"][f"{sender} . {address}"] = ""

@@ -71,9 +71,7 @@ def overlays(
     local: dict[str, dict[IPv4Address, LocalTask]] = {}
     for task in tasks:
         for attachment in task.attachments:
-            subnet = attachment.network.subnet_of(attachment.address)
-            assert subnet is not None
-            endpoint = LocalTask(task, attachment, subnet)
+            endpoint = LocalTask(task, attachment, attachment.subnet)
             local.setdefault(attachment.network.id, {})[attachment.address] = endpoint
     return [
         _overlay(
