@@ -21,7 +21,6 @@ pytestmark = [pytest.mark.engine, pytest.mark.timeout(1200)]
 
 # What the page says that swarmd tells its user.
 TOLD = (
-    "connected-to-local sees a node's address in place of its UDP clients'",
     "iptables=false does not apply to swarmd",
     "publish its port on 127.0.0.1",
 )

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import math
 from http import HTTPStatus
+from ipaddress import IPv4Interface
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -90,10 +91,31 @@ add rule ip swarmd local ct status dnat ip saddr {node} ip daddr 127.0.0.0/8 sna
 _REPLY_ROUTES = """
 ip route replace throw {subnet} table {table}
 ip route replace default via {gateway} table {table}
-ip rule delete table {table} 2>/dev/null || true
+while ip rule delete table {table} 2>/dev/null; do :; done
 ip rule add from {address} table {table}
 """
-_REPLY_TABLE = 15353
+_REPLY_TABLE = 15353  # also the mark of the UDP flows whose replies use that table
+# A UDP server usually lets the route choose the source of its reply. So a client's datagram is
+# delivered to the address that the route will choose, where it also arrives with Docker Engine.
+# Flows that began before these rules would stay untranslated, and are therefore deleted.
+_UDP_REPLIES = """
+route=$(ip route get 192.0.2.1 || echo "none src {address}")
+default=${{route#* src }}
+nft "add chain ip swarmd clients
+flush chain ip swarmd clients
+{neighbours}
+add rule ip swarmd clients ct mark set {table} dnat to ${{default%% *}}
+add rule ip swarmd back ip saddr != {{ {subnets} }} ip daddr {address} \
+udp dport {{ {ports} }} goto clients
+add chain ip swarmd replies {{ type route hook output priority -150; }}
+flush chain ip swarmd replies
+add rule ip swarmd replies ct mark {table} meta mark set {table}"
+ip rule add fwmark {table} table {table}
+echo 2 >/proc/sys/net/ipv4/conf/all/rp_filter
+conntrack -D -p udp --orig-dst {address} --reply-src {address} >/dev/null 2>&1 || true
+"""
+# After a change of its networks, such flows may lead to an address that the container has lost.
+_DELETE_UDP_FLOWS = f"\nconntrack -D -p udp --mark {_REPLY_TABLE} >/dev/null 2>&1 || true"
 
 
 def redirect_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
@@ -115,11 +137,36 @@ def _route_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
     replies = _REPLY_ROUTES.format(
         subnet=first.subnet, gateway=first.gateway, address=first.address, table=_REPLY_TABLE
     )
+    replies += _udp_script(config, info)
     return (replies if config.routes_replies else "") + "".join(
         f"ip route replace {subnet.cidr} via {interface.gateway}\n"
         for attachment, interface in zip(config.connected, result.interfaces, strict=True)
         for subnet in attachment.network.subnets
         if subnet.cidr != interface.subnet
+    )
+
+
+def _udp_script(config: TaskConfig, info: Json) -> str:
+    """Return the commands that route the replies of published UDP ports; "" without such ports."""
+    ports = sorted({port.target for port in config.ports if port.protocol == "udp"})
+    if not ports:
+        return ""
+    addresses = sorted(
+        IPv4Interface((endpoint["IPAddress"], endpoint["IPPrefixLen"]))
+        for endpoint in info["NetworkSettings"]["Networks"].values()
+        if endpoint and endpoint.get("IPAddress")
+    )
+    first = config.connected[0]
+    return _UDP_REPLIES.format(
+        address=first.address,
+        subnets=", ".join(str(subnet.cidr) for subnet in first.network.subnets),
+        ports=", ".join(map(str, ports)),
+        table=_REPLY_TABLE,
+        neighbours="\n".join(
+            f"add rule ip swarmd clients ip saddr {address.network} "
+            f"ct mark set {_REPLY_TABLE} dnat to {address.ip}"
+            for address in addresses
+        ),
     )
 
 
@@ -225,7 +272,8 @@ class ContainerDns:
             return
         try:
             mode = f"container:{info['Id']}"
-            await self._helper.run(script or f'nft "{_CHAINS}"', mode)
+            cleanup = _DELETE_UDP_FLOWS if known else ""
+            await self._helper.run((script or f'nft "{_CHAINS}"') + cleanup, mode)
         except Unreachable:
             raise
         except HTTPError as error:

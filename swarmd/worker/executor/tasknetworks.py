@@ -133,16 +133,8 @@ class TaskNetworks:
         return replace(seen, ports=port_status(self.endpoints.host_ports(task.id)))
 
     def warnings(self) -> list[str]:
-        """Return what an operator should know about the names and ports of containers."""
-        return [
-            self.dns.warning,
-            *(
-                f"{config.container_name} sees a node's address in place of its UDP clients' "
-                "addresses: to see them, connect it to overlay networks only"
-                for config in self.endpoints.wanted.values()
-                if config.routes_replies and any(port.protocol == "udp" for port in config.ports)
-            ),
-        ]
+        """Return what an operator should know about the names of containers."""
+        return [self.dns.warning]
 
     async def drain(self, task: api.Task) -> None:
         """Take a task out of service, and return when its stop delay is over."""

@@ -263,8 +263,8 @@ class TaskConfig(Struct, frozen=True):
     # Whether the task sees the client's address through the mesh. Must be False for a container
     # whose default route may lead elsewhere than to us, such as one that also has a bridge network.
     client_address: bool = True
-    # Whether such a container sees the address of TCP clients nevertheless. A rule in its namespace
-    # then routes by the source address of a reply, which a UDP server usually leaves to the route.
+    # Whether such a container sees the address of TCP and UDP clients nevertheless. Rules in its
+    # namespace then send the replies back through the router.
     routes_replies: bool = False
     links: tuple[tuple[str, str], ...] = ()  # (alias, name) from `--link`, in lower case
 

@@ -51,7 +51,7 @@ _ROUTER_SETS = {
     "local_addresses": "ipv4_addr",
     "egress": "ipv4_addr",  # local containers that may reach the outside
     "hidden_clients": "ipv4_addr",  # local containers that are not to see the client's address
-    "routed_replies": "ipv4_addr",  # those of them that see it nevertheless, with TCP
+    "routed_replies": "ipv4_addr",  # those of them that see it nevertheless, with TCP and UDP
     "direct_peers": "ipv4_addr",  # remote tasks to which the mesh keeps the client's address
     "virtual_ips": "ifname . ipv4_addr : verdict",
     "published_ports": f"ipv4_addr . {_PORT} : verdict",
@@ -319,7 +319,7 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
         ),
         _with("snat to oifname map {}", mesh_sources),
         _with("ip saddr {} snat to oifname map {}", unroutable, sources),
-        "meta l4proto 6 ip daddr @routed_replies accept",
+        "meta l4proto { 6, 17 } ip daddr @routed_replies accept",
         _with("ip daddr @hidden_clients snat to oifname map {}", sources),
         hook=_hook("nat", "postrouting", 100),
     )
