@@ -46,7 +46,8 @@ class NodeLocalNetworks:
                     address,
                     attachment.effective_mac,
                 )
-        return OverlayFacts(ports, config.dns_servers, ingress)
+        exposed = self._network.endpoints.exposed.get(key, ())
+        return OverlayFacts(ports, config.dns_servers, ingress, exposed)
 
     async def report_subnets(self) -> None:
         """Return when the managers know which subnets this host and its engine use now."""

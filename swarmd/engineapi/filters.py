@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
 from swarmd import api
-from swarmd.engineapi.convert.common import numbers
+from swarmd.engineapi.convert.common import Json, numbers
 from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.http.filters import Filters
 
 _ROLES = numbers(api.NodeRole)
 _MEMBERSHIPS = numbers(api.NodeSpec.Membership)
 _STATES = numbers(api.TaskState)
+_PORT_FIELDS = {"publish": "PublicPort", "expose": "PrivatePort"}
+_PORT_RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(\w*))?")
 
 NODE_KEYS = frozenset({"name", "id", "label", "role", "membership", "node.label"})
 TASK_KEYS = frozenset(
@@ -91,6 +94,33 @@ def stored_filters(filters: Filters, keys: frozenset[str]) -> dict[str, Any]:
         "id_prefixes": filters.get("id"),
         "labels": filters.labels("label"),
     }
+
+
+class PortFilter:
+    """The filters `publish` and `expose` of GET /containers/json, each "PORT[-PORT][/PROTOCOL]".
+
+    As in Docker Engine, one matching value of either filter is enough. Raises `HTTPError` (400).
+    """
+
+    def __init__(self, filters: Filters) -> None:
+        self.keys = {key for key in _PORT_FIELDS if filters.get(key)}
+        self._wanted: list[tuple[str, range, str]] = []
+        for key in self.keys:
+            for value in filters.get(key):
+                match = _PORT_RANGE.fullmatch(value)
+                ports = range(int(match[1]), int(match[2] or match[1]) + 1) if match else None
+                if not match or not ports or ports[-1] > 65535:
+                    expected = "expected PORT[-PORT][/PROTOCOL]"
+                    raise bad_request(f"invalid filter '{key}={value}': {expected}")
+                self._wanted.append((_PORT_FIELDS[key], ports, match[3] or "tcp"))
+
+    def includes(self, container: Json) -> bool:
+        """Whether an entry of the list of containers passes."""
+        return not self._wanted or any(
+            entry.get(field, 0) in ports and entry.get("Type") == protocol
+            for entry in container.get("Ports") or ()
+            for field, ports, protocol in self._wanted
+        )
 
 
 class NetworkFilter:

@@ -7,6 +7,7 @@ functions here turn its responses back; `LocalNetworks` is what the routes need 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from ipaddress import IPv4Interface
@@ -24,6 +25,7 @@ from swarmd.cluster.model.networks import (
 from swarmd.engineapi.convert.common import Json
 
 TASK_LABEL = "com.docker.swarm.task.id"
+_EXPOSED_PORT = re.compile(r"([0-9]{1,5})(?:/(tcp|udp|sctp))?")
 
 
 class Attacher(Protocol):
@@ -79,6 +81,7 @@ class OverlayFacts(Struct, frozen=True):
     ports: Sequence[PublishedPort] = ()
     dns_servers: Sequence[str] = ()
     ingress: IngressEndpoint | None = None
+    exposed: Sequence[str] = ()  # such as "80/tcp"; an image can have any text here
 
 
 class LocalNetworks(Protocol):
@@ -129,7 +132,7 @@ def show_container(container: Json, networks: LocalNetworks) -> None:
         if facts.ingress is not None:
             shown[facts.ingress.name] = _ingress_endpoint(facts.ingress, container["Id"])
         if listed:
-            container["Ports"] = _listed_ports(container.get("Ports") or [], facts.ports)
+            container["Ports"] = _listed_ports(container.get("Ports") or [], facts)
         else:
             host["Dns"] = list(facts.dns_servers) or None
             exposed = dict.fromkeys(container["Config"].get("ExposedPorts") or ())
@@ -156,14 +159,18 @@ def _ingress_endpoint(ingress: IngressEndpoint, container_id: str) -> Json:
     }
 
 
-def _listed_ports(known: Iterable[Json], ports: Sequence[PublishedPort]) -> list[Json]:
-    ours = {(port.target, port.protocol) for port in ports}
-    return [
+def _listed_ports(known: Iterable[Json], facts: OverlayFacts) -> list[Json]:
+    ours = {(port.target, port.protocol) for port in facts.ports}
+    entries = [
         entry for entry in known if (entry.get("PrivatePort"), entry.get("Type")) not in ours
     ] + [
         {"IP": p.address, "PrivatePort": p.target, "PublicPort": p.published, "Type": p.protocol}
-        for p in ports
+        for p in facts.ports
     ]
+    matches = filter(None, map(_EXPOSED_PORT.fullmatch, facts.exposed))
+    exposed = {(int(match[1]), match[2] or "tcp") for match in matches}
+    exposed -= {(entry.get("PrivatePort"), entry.get("Type")) for entry in entries}
+    return entries + [{"PrivatePort": number, "Type": kind} for number, kind in sorted(exposed)]
 
 
 def _bindings(ports: Iterable[PublishedPort]) -> dict[str, list[Json]]:

@@ -18,6 +18,7 @@ from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.errors import HTTPError, bad_request
+from swarmd.engineapi.filters import PortFilter
 from swarmd.engineapi.localnetworks import LocalNetworks, show_container
 from swarmd.engineapi.routes import Route, Table
 from swarmd.engineapi.routes.engine import forward_request
@@ -66,30 +67,32 @@ async def _object(call: RestCall) -> Json:
 
 
 async def list_containers(context: Context, call: RestCall) -> web.StreamResponse:
-    """List containers, with the filters `is-task` and `network` as a node of a swarm has them."""
+    """List containers, with the filters for tasks, networks and ports as a swarm node has them."""
     engine, networks = context.engine, context.networks
     networks = networks if networks is not None and networks.attacher.active else None
     if engine is None or (networks is None and "is-task" not in call.query.get("filters", "")):
         return await forward_request(context, call)
     filters = call.filters()
-    passed = {key: filters.get(key) for key in filters if key != "is-task"}
+    ports = PortFilter(filters)
+    own_keys = {"is-task", *ports.keys}.intersection(filters)
+    passed = {key: filters.get(key) for key in filters if key not in own_keys}
     if "network" in passed:
         passed["network"] = await _with_copies(engine, passed["network"])
     query = dict(call.query)
     query["filters"] = json.dumps({key: dict.fromkeys(passed[key], True) for key in passed})
     wanted, limit = _wanted_kinds(filters), None
-    if "is-task" in filters and query.get("limit", "").isdecimal() and int(query["limit"]):
+    if own_keys and query.get("limit", "").isdecimal() and int(query["limit"]):
         # The limit counts what passes the filter. As on an engine, it includes ended containers.
         limit, query["all"] = int(query.pop("limit")), "1"
     found = (
         await _forward(call, engine, f"{call.request.rel_url.raw_path}?{urlencode(query)}") or []
     )
     if "is-task" in filters:
-        found = [container for container in found if context.is_task(container) in wanted][:limit]
+        found = [container for container in found if context.is_task(container) in wanted]
     if networks is not None:
         for container in found:
             show_container(container, networks)
-    return call.replies.json(found)
+    return call.replies.json(list(filter(ports.includes, found))[:limit])
 
 
 def _wanted_kinds(filters: Filters) -> set[bool | None]:

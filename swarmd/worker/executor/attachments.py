@@ -456,6 +456,7 @@ class ContainerAttacher:
         if info is None or key not in self._endpoints.wanted:
             await self._dns.redirect(key, info, "")
         elif applied := self._endpoints.applied(key):
+            self._endpoints.note_exposed(key, info)
             await self._dns.redirect(key, info, redirect_script(*applied, info))
 
     async def _restart(self, key: str, info: Json) -> None:

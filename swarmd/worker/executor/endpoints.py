@@ -12,6 +12,7 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -41,6 +42,8 @@ class Endpoints:
         self._client = client
         self.why_unusable = why_unusable
         self.wanted: dict[str, TaskConfig] = {}
+        self.exposed: dict[str, tuple[str, ...]] = {}
+        """The exposed ports of running containers, such as "80/tcp", by the task's id."""
         self.broken: Mapping[str, str] = {}
         """Why a task's container has lost a network for good, by the task's id."""
         self.on_change: Callable[[str], None] = lambda task_id: None
@@ -67,6 +70,11 @@ class Endpoints:
     def applied(self, task_id: str) -> tuple[TaskConfig, TaskResult] | None:
         """Return a task as the service holds it; None if it does not, or if that is unknown."""
         return self._applied.get(task_id)
+
+    def note_exposed(self, task_id: str, info: Mapping[str, Any]) -> None:
+        """Take `exposed` from an inspection. The engine lists no ports in a macvlan network."""
+        ports = info["Config"].get("ExposedPorts") if info["State"].get("Running") else None
+        self.exposed[task_id] = tuple(ports or ())
 
     def note_broken(self, reasons: Mapping[str, str]) -> None:
         """Take `DataplaneStatus.broken_tasks`, and call `on_change` for each of them."""
@@ -120,6 +128,7 @@ class Endpoints:
     async def delete(self, task_id: str) -> bool:
         """Remove a task. Returns whether there was one."""
         self._withdrawn_at.pop(task_id, None)
+        self.exposed.pop(task_id, None)
         if self.wanted.pop(task_id, None) is None:
             return False
         await self._try_send(task_id)
@@ -147,7 +156,7 @@ class Endpoints:
 
     def forget(self) -> None:
         """Drop all tasks: the node has left its swarm, and the service has removed them."""
-        for known in (self.wanted, self._applied, self._unsent, self._withdrawn_at):
+        for known in (self.wanted, self.exposed, self._applied, self._unsent, self._withdrawn_at):
             known.clear()
 
     async def _try_send(self, task_id: str) -> None:

@@ -84,6 +84,7 @@ class TaskNetworks:
         failure ends only a task that is starting.
         """
         if applied := self.endpoints.applied(task.id):
+            self.endpoints.note_exposed(task.id, info)
             try:
                 await self.dns.redirect(task.id, info, redirect_script(*applied, info))
             except HTTPError as error:
