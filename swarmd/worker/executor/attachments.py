@@ -184,6 +184,8 @@ class ContainerAttacher:
     async def start(self, container: str, start: Callable[[], Awaitable[object]]) -> bool:
         """Call `start` once a container has its addresses. False if it is in no swarm network."""
         info = await self._inspect(container)
+        if info and standalone.has_left_all_copies(info) and not _has_run(info):
+            _require_overlay(info, _networks(info))
         if info is None or not standalone.copies_of(info) or _is_task(info):
             return False
         key = standalone.key_of(info)
@@ -197,12 +199,20 @@ class ContainerAttacher:
         """Connect a container to a network. False if that is not the swarm's.
 
         For a container that does not run, this replaces its settings in that network. Raises
-        `HTTPError`: 404 for an unknown container, 409 if it runs and is already connected.
+        `HTTPError`: 404 for an unknown container, 409 if it runs and is already connected, or if
+        its ports or its DNS server would not work for lack of an overlay network.
         """
         local = await self._calls().get("/networks") or []
-        if not standalone.swarm_targets(network, local):
-            return False
         info = await self._inspect(container)
+        if not standalone.swarm_targets(network, local):
+            if (
+                info
+                and standalone.has_left_all_copies(info)
+                and _has_run(info)
+                and not _networks(info)
+            ):
+                _require_overlay(info, {network} - {"none"})
+            return False
         if info is None:
             raise not_found(f"No such container: {container}")
         key = standalone.key_of(info)
@@ -229,21 +239,22 @@ class ContainerAttacher:
                 await self._settle(key)
         return True
 
-    async def disconnect(self, network: str, container: str) -> bool:
-        """Disconnect a container from a network. False if it is in no such network of the swarm."""
+    async def disconnect(self, network: str, container: str, *, force: bool) -> bool:
+        """Disconnect a container from a network. False if it is in no such network of the swarm.
+
+        Without `force`, raises `HTTPError` (409) if it would lose its ports or its DNS server.
+        """
         info = await self._inspect(container)
         network_id = standalone.find_copy(info, network) if info else None
         if info is None or network_id is None:
             return False
-        key = standalone.key_of(info)
-        async with self._changing(key):
-            await self._copies.disconnect(info["Id"], standalone.copies_of(info)[network_id][0])
-        if standalone.configured_gateways(info) and key not in self._endpoints.wanted:
-            log.warning(
-                "%s has left its last overlay network, and so has lost its published ports and "
-                "its DNS server: connect it to an overlay network, or create it again",
-                info["Name"][1:],
+        copy, _ = standalone.copies_of(info)[network_id]
+        if not force and _has_run(info):
+            _require_overlay(
+                info, _networks(info) - {copy}, ". Use --force to disconnect it anyway"
             )
+        async with self._changing(standalone.key_of(info)):
+            await self._copies.disconnect(info["Id"], copy)
         return True
 
     async def settle(self) -> None:
@@ -497,6 +508,20 @@ def _network_id(task: api.Task) -> str:
 def _is_task(info: Json) -> bool:
     task_id = task_of(info["Config"].get("Labels") or {})
     return bool(task_id) and str(info["Name"]).endswith(task_id)
+
+
+def _networks(info: Json) -> set[str]:
+    return set(info["NetworkSettings"].get("Networks") or ())
+
+
+def _has_run(info: Json) -> bool:
+    """Tools rearrange a new container's networks in any order, so only its start checks them."""
+    return bool(info["State"]["Status"] != "created")
+
+
+def _require_overlay(info: Json, networks: set[str], advice: str = "") -> None:
+    if problem := standalone.overlay_problem(info, networks):
+        raise HTTPError(HTTPStatus.CONFLICT, problem + advice)
 
 
 def _replaceable_copy(info: Json, network_id: str) -> str:

@@ -6,7 +6,7 @@ Nothing is stored but two labels of the container. `info` is always its inspecti
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
 
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.cluster.model.networks import (
     ATTACHMENT_LABEL,
+    OVERLAY_COPY_PREFIX,
     REQUESTED_LABEL,
     is_overlay,
     original_of,
@@ -206,6 +207,33 @@ def configured_gateways(info: Json) -> list[IPv4Address]:
     with suppress(ValueError):
         return [IPv4Address(server) for server in servers]
     return []
+
+
+def overlay_problem(info: Json, networks: Collection[str]) -> str:
+    """Return what a container would lose if it had just these networks of the engine; or "".
+
+    The network service has the ports and the DNS of a container that was created in an overlay
+    network, and the engine cannot take them over later. Without any network, a container has
+    neither on Docker Engine too.
+    """
+    if not networks or any(name.startswith(OVERLAY_COPY_PREFIX) for name in networks):
+        return ""
+    lost = ["its DNS server"] if configured_gateways(info) else []
+    if _requested(info).get("PortBindings") and not info["HostConfig"].get("PortBindings"):
+        lost.append("its published ports")
+    if not lost:
+        return ""
+    return (
+        f"{info['Name'][1:]} was created in an overlay network, and without one it would lose "
+        f"{' and '.join(lost)}: connect it to an overlay network first, or create it again "
+        "without one"
+    )
+
+
+def has_left_all_copies(info: Json) -> bool:
+    """True if a container was created in an overlay network, and is in no swarm network now."""
+    mode = str(info["HostConfig"].get("NetworkMode") or "")
+    return mode.startswith(OVERLAY_COPY_PREFIX) and not copies_of(info)
 
 
 def swarm_targets(name: str, local: Sequence[Json]) -> list[str]:
