@@ -18,6 +18,8 @@ NAMESPACE_LABEL = "com.docker.stack.namespace"  # docker's own: the name of an o
 IMAGE_LABEL = "com.docker.stack.image"  # docker's own: a service's image as its stack file has it
 # With the value "false", a service's tasks see a node's address in place of the client's.
 CLIENT_ADDRESS_LABEL = "swarmd.client-address"
+# Of a network: the domains, separated by commas, in which standalone containers may have names.
+CONTAINER_DOMAINS_LABEL = "swarmd.container-domains"
 DEPENDS_ON_LABEL = "swarmd.depends-on"
 DRAIN_LABEL = "swarmd.drain"  # of a node that is being drained: the deadline
 REBALANCE_LABEL = "swarmd.rebalance"  # of a service: `auto`, or for how long a node must be back

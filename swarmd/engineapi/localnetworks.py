@@ -40,6 +40,10 @@ class Attacher(Protocol):
         """Yield the request with which the block creates a container; None if `body` will do."""
         ...
 
+    def creation_warnings(self, request: Json, name: str) -> list[str]:
+        """Return the warnings for a container that a `request` of `creating` has created."""
+        ...
+
     async def start(self, container: str, start: Callable[[], Awaitable[object]]) -> bool:
         """Call `start` once a container has its addresses. False if it is in no swarm network."""
         ...

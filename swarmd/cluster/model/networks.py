@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 
 from swarmd import api
+from swarmd.base.labels import CONTAINER_DOMAINS_LABEL
 from swarmd.cluster.model.defaults import INGRESS_NAME, PREDEFINED_LABEL
 
 # Marks the network in clusters that are older than `NetworkSpec.ingress`.
@@ -19,6 +20,9 @@ _SUFFIX = r"\.swarmd-([0-9a-z]{25})(-[0-9]+)?"
 # name sorts first. With this prefix a copy of an overlay network takes them from no other network.
 OVERLAY_COPY_PREFIX = "zzz-overlay."
 _COPY = re.compile(f"(?:{re.escape(OVERLAY_COPY_PREFIX)})?(.+){_SUFFIX}")
+# The last label is a number or a task's id, so neither a top-level domain nor a network's name.
+_INSIDE_NAME = re.compile(r"[^.]+|.*\.([0-9]+|[0-9a-z]{25})")
+_DOMAINS_MAX = 32  # each name in the gossip is compared with all of them
 
 
 def is_ingress(network: api.Network) -> bool:
@@ -65,6 +69,39 @@ def names_warnings(networks: Iterable[api.Network]) -> list[str]:
         for network in networks
         if is_lan(network)
     ]
+
+
+def container_domains(network: api.Network) -> tuple[str, ...]:
+    """Return the domains of a network's `CONTAINER_DOMAINS_LABEL`, in lower case."""
+    entries = network.spec.annotations.labels.get(CONTAINER_DOMAINS_LABEL, "").lower().split(",")
+    domains = (entry.strip(" .") for entry in entries[:_DOMAINS_MAX])
+    return tuple(domain for domain in domains if 0 < len(domain) <= 253)
+
+
+def is_inside_name(name: str, domains: Iterable[str]) -> bool:
+    """True if `name` cannot be a name outside the swarm, or if it is in one of `domains`."""
+    name = name.lower().removesuffix(".")
+    is_listed = any(f".{name}".endswith(f".{domain}") for domain in domains)
+    return is_listed or _INSIDE_NAME.fullmatch(name) is not None
+
+
+def container_names_warning(network: api.Network, names: Iterable[str]) -> str:
+    """Return which `names` of a standalone container other nodes will not resolve; or ""."""
+    place = f"in the {network.driver_state.name} network {network.spec.annotations.name}"
+    if is_lan(network):
+        return (
+            f"{place}, names resolve only between containers on the same swarmd node: to reach "
+            "those on other nodes by name, add an overlay network"
+        )
+    domains = container_domains(network)
+    outside = sorted({name for name in names if name and not is_inside_name(name, domains)})
+    if not outside or not is_overlay(network):
+        return ""
+    return (
+        f"{place}, other swarmd nodes do not resolve {', '.join(outside)}, because that could hide "
+        "an outside domain: use names without dots, or create the network with the label "
+        f"{CONTAINER_DOMAINS_LABEL}=DOMAIN"
+    )
 
 
 def wants_ipv6(spec: api.NetworkSpec) -> bool:

@@ -131,6 +131,8 @@ async def create(
     async with networks.attacher.creating(await _object(call)) as body:
         if body is not None:
             created = await _forward(call, engine, body=body)
+            warnings = networks.attacher.creation_warnings(body, call.query.get("name", ""))
+            created["Warnings"] = [*(created.get("Warnings") or ()), *warnings]
     if body is None:
         return await relay(call.request, engine, await call.body())
     return call.replies.json(created, 201)

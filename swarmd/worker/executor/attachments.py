@@ -25,6 +25,7 @@ from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import NotFound, SwarmError
 from swarmd.cluster.model.networks import (
     ATTACHMENT_LABEL,
+    container_names_warning,
     ipv6_problem,
     is_supported,
     original_of,
@@ -180,6 +181,22 @@ class ContainerAttacher:
             with self._copies.pinned(list(endpoints.values())):
                 await self._copies.ensure(list(endpoints.values()))
                 yield standalone.create_request(body, key, endpoints, dns)
+
+    def creation_warnings(self, request: Json, name: str) -> list[str]:
+        """Return the warnings for a container that a `request` of `creating` has created."""
+        aliases = {
+            original[1]: settings.get("Aliases") or ()
+            for copy, settings in standalone.named_networks(request).items()
+            if (original := original_of(copy))
+        }
+        names = (name.removeprefix("/"), request.get("Hostname") or "")
+        warnings = (
+            container_names_warning(
+                task.networks[0].network, (*names, *aliases.get(_network_id(task), ()))
+            )
+            for task in self._of(request["Labels"][ATTACHMENT_LABEL])
+        )
+        return list(filter(None, warnings))
 
     async def start(self, container: str, start: Callable[[], Awaitable[object]]) -> bool:
         """Call `start` once a container has its addresses. False if it is in no swarm network."""

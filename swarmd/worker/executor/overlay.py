@@ -13,7 +13,7 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import CLIENT_ADDRESS_LABEL, NAMESPACE_LABEL
 from swarmd.cluster.model.names import task_name
-from swarmd.cluster.model.networks import is_ingress, is_overlay
+from swarmd.cluster.model.networks import container_domains, is_ingress, is_overlay
 from swarmd.cluster.model.ports import host_addresses, task_ports_problem
 from swarmd.worker.network import protocol
 from swarmd.worker.network.protocol import (
@@ -71,6 +71,7 @@ def network_of(network: api.Network, default_mtu: int = 0) -> Network:
         encrypted="encrypted" in options,  # as in Docker, whatever its value is
         dsr="dsr" in options,
         underlay_mtu=int(mtu) or 1500,
+        domains=container_domains(network),
     )
     try:  # as the service will: it would reject the node's whole configuration for one network
         return protocol.decode(protocol.encode(found), Network)

@@ -92,6 +92,7 @@ class Network(Struct, frozen=True):
     dsr: bool = False
     # The option com.docker.network.driver.mtu: the MTU between the hosts, not that of a container.
     underlay_mtu: int = 1500
+    domains: tuple[str, ...] = ()  # in which standalone containers may have names; in lower case
 
     def subnet_of(self, address: IPv4Address) -> Subnet | None:
         """Return the subnet that holds `address`."""

@@ -15,6 +15,7 @@ from swarmd.base import metrics
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
+from swarmd.base.labels import CONTAINER_DOMAINS_LABEL
 from swarmd.worker.network import admission, topology
 from swarmd.worker.network.balancing import (
     HostPort,
@@ -62,7 +63,8 @@ ADOPTION_SECONDS = 30.0
 
 _IGNORED_NAMES = (
     "names of containers on other nodes do not resolve here, because they could hide a service or "
-    "an outside domain ({}): use names without dots that no service has, or a service's alias"
+    "an outside domain ({}): use names without dots that no service has, or create the network "
+    f"with the label {CONTAINER_DOMAINS_LABEL}=DOMAIN"
 )
 
 _PASS_SECONDS = metrics.histogram("network_apply_seconds", "Time to plan and apply a change")

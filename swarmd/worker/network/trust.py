@@ -14,11 +14,10 @@ from ipaddress import IPv4Address, IPv6Address
 from msgspec import Struct
 from msgspec.structs import replace
 
+from swarmd.cluster.model.networks import is_inside_name
 from swarmd.worker.network.protocol import AllocatedNetwork, NamedService, Network, NodeConfig
 from swarmd.worker.network.records import EndpointRecord, NetworkRecords, PeerRecord
 
-# The last label is a number or a task's id, so neither a top-level domain nor a network's name.
-_INSIDE_NAME = re.compile(r"[^.]+|.*\.([0-9]+|[0-9a-z]{25})")
 _SHORT_ID = re.compile(r"[0-9a-f]{12}")
 _TASK_SUFFIX = re.compile(r"\.([0-9]+|[0-9a-z]{25})\.[0-9a-z]{25}")
 
@@ -79,7 +78,7 @@ def verify(
             endpoints.append(_task(record, versions.get(record.service_id, ()), taken))
         elif allocation.allocated.attachable:
             names = (record.name, *record.task_aliases)
-            free = [name for name in names if _is_free(name, taken)]
+            free = [name for name in names if _is_free(name, taken, allocation.network.domains)]
             ignored.update(set(names).difference(free))
             if free:
                 endpoints.append(
@@ -176,10 +175,11 @@ def _is_hostname(name: str, template: str, taken: Collection[str]) -> bool:
     return name.startswith(start) and name.endswith(end) and ("." in end or _is_free(name, taken))
 
 
-def _is_free(name: str, taken: Collection[str]) -> bool:
+def _is_free(name: str, taken: Collection[str], domains: Collection[str] = ()) -> bool:
     """Whether `name` shadows neither an external name nor a service's name in `taken`."""
     name = _canonical(name)
-    return name not in taken and _INSIDE_NAME.fullmatch(name) is not None
+    is_taken = name in taken or name.removeprefix("tasks.") in taken
+    return not is_taken and is_inside_name(name, domains)
 
 
 def _canonical(name: str) -> str:

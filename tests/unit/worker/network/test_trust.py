@@ -102,6 +102,14 @@ def test_a_host_name_must_fit_the_spec(template: str, name: str, believed: bool)
     assert (name in kept.task_aliases) is believed
 
 
+def test_a_plain_container_has_names_in_the_domains_of_its_network() -> None:
+    good = ("app.example.com", "example.com", "web.meet.jitsi")
+    bad = ("badexample.com", "example.com.org", "tasks.xmpp.meet.jitsi", "xmpp.meet.jitsi")
+    plain = replace(TASK, name="tool", service_id="", task_aliases=(*good, *bad))
+    found = verdict(plain, network=replace(BACK, domains=("example.com", "meet.jitsi")))
+    assert (set(Zone(found.records).addresses), found.ignored_names) == ({"tool", *good}, bad)
+
+
 def test_a_plain_container_hides_no_service_and_no_outside_name() -> None:
     bad = ("DB.", "db.back", "example.com", "tasks.db")
     plain = replace(TASK, name="example.com", service_id="", task_aliases=("tool", *bad))
