@@ -1,0 +1,138 @@
+"""The ports and names of containers of `docker run` in swarm networks, on two nodes."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+
+import pytest
+
+from tests.harness.lab.engines import require_engine, wait_until
+from tests.harness.lab.overlay import PROGRAMS, WEB, Lab
+from tests.harness.probe.sockets import open_socket
+
+pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
+
+SERVER = ("--stop-timeout=0", "busybox", "sh", "-c", WEB)
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    require_engine(*PROGRAMS)
+    with Lab() as made:
+        made.start_engines("m", "w")
+        made.node("m", manager=True)
+        made.node("w")
+        label = "--label=swarmd.container-domains=other.test, Shop.Test"
+        made.manager.docker("network", "create", "--driver=overlay", "--attachable", label, "back")
+        made.manager.docker("network", "create", "own")
+        yield made
+
+
+def test_ps_finds_published_and_exposed_ports(lab: Lab) -> None:
+    docker = lab.manager.docker
+    for network, port in (("back", 8001), ("own", 8002)):
+        ports = (f"--publish={port}:81", "--expose=82/udp")
+        docker("run", "-d", f"--name=in-{network}", f"--network={network}", *ports, *SERVER)
+
+    def listed(*options: str) -> list[str]:
+        return sorted(docker("ps", "--format={{.Names}}", *options).stdout.split())
+
+    assert listed("--filter=publish=8001", "--last=1") == ["in-back"]
+    for term in ("publish=8001-8002", "expose=81", "expose=82/udp"):
+        assert listed(f"--filter={term}") == ["in-back", "in-own"]
+    docker("stop", "in-back", "in-own")
+    wait_until("they have no ports", lambda: not listed("--all", "--filter=expose=82/udp"))
+
+
+def test_a_container_loses_its_ports_and_dns_only_by_force(lab: Lab) -> None:
+    docker = lab.manager.docker
+
+    def is_refused(*command: str) -> bool:
+        error = docker(*command, "leaver", check=False).stderr
+        return "would lose its DNS server and its published ports" in error
+
+    docker("create", "--name=leaver", "--network=back", "--publish=8003:80", *SERVER)
+    docker("network", "disconnect", "back", "leaver")
+    docker("network", "connect", "own", "leaver")
+    assert is_refused("start")
+    docker("network", "connect", "back", "leaver")
+    docker("start", "leaver")
+    assert is_refused("network", "disconnect", "back")
+    docker("network", "disconnect", "own", "leaver")
+    docker("network", "disconnect", "back", "leaver")
+    assert is_refused("network", "connect", "own")
+    docker("network", "connect", "back", "leaver")
+    docker("network", "connect", "own", "leaver")
+    docker("network", "disconnect", "--force", "back", "leaver")
+
+
+def test_an_alias_in_a_listed_domain_resolves_on_other_nodes(lab: Lab) -> None:
+    names = ("--hostname=db", "--network-alias=db.shop.test", "--network-alias=db.bank.test")
+    started = lab.nodes["w"].docker("run", "-d", "--network=back", *names, *SERVER)
+    assert "do not resolve db.bank.test, because" in started.stderr
+    lab.manager.docker("run", "-d", "--name=client", "--network=back", *SERVER)
+
+    def fetch(name: str) -> str:
+        script = f"timeout 3 wget -qO- {name}"
+        return lab.manager.docker("exec", "client", "sh", "-c", script, check=False).stdout.strip()
+
+    wait_until("the alias resolves", lambda: fetch("db.shop.test") == "db")
+    assert fetch("db.bank.test") == ""
+
+
+def test_run_warns_of_names_in_a_macvlan_network(lab: Lab) -> None:
+    docker = lab.manager.docker
+    docker("network", "create", "--config-only", "--subnet=10.77.0.0/24", "-o=parent=eth0", "vlan")
+    options = ("--driver=macvlan", "--scope=swarm", "--attachable", "--config-from=vlan")
+    docker("network", "create", *options, "lan")
+    assert "names resolve only between" in docker("create", "--network=lan", *SERVER).stderr
+
+
+def test_a_udp_flow_keeps_its_address_while_a_bridge_comes_and_goes(lab: Lab) -> None:
+    docker, outside = lab.manager.docker, lab.lan.host("outside")
+    docker("run", "-d", "--name=udp", "--network=back", "--publish=8004:514/udp", *SERVER)
+    pid = int(docker("inspect", "--format={{.State.Pid}}", "udp").stdout)
+
+    def exchange(client: socket.socket) -> None:
+        for connects in (False, True):
+            with open_socket(pid, "0.0.0.0", socket.SOCK_DGRAM) as server:
+                server.settimeout(20)
+                server.bind(("0.0.0.0", 514))
+                if connects:  # as DTLS servers do
+                    server.connect(client.getsockname())
+                for size in (1, 1460, 4000):
+                    client.send(b"?")
+                    assert server.recvfrom(1) == (b"?", client.getsockname())
+                    server.sendto(bytes(size), client.getsockname())
+                    assert len(client.recv(5000)) == size
+
+    for steps in (("connect", "disconnect", "connect"), ("disconnect",)):
+        with open_socket(outside.holder, lab.manager.ip, socket.SOCK_DGRAM) as client:
+            client.settimeout(20)
+            client.connect((lab.manager.ip, 8004))
+            exchange(client)
+            for step in steps:
+                docker("network", step, "own", "udp")
+                docker("start", "udp")  # returns when swarmd has followed the change
+                exchange(client)
+
+
+def test_a_udp_client_is_served_after_a_datagram_to_it_has_taken_the_bridge(lab: Lab) -> None:
+    """That happens to a reply just after the container's start, before it has its rules."""
+    docker, outside = lab.manager.docker, lab.lan.host("outside")
+    docker("create", "--name=early", "--network=back", "--publish=8005:53/udp", *SERVER)
+    docker("network", "connect", "own", "early")
+    docker("start", "early")
+    pid = int(docker("inspect", "--format={{.State.Pid}}", "early").stdout)
+    with (
+        open_socket(pid, "0.0.0.0", socket.SOCK_DGRAM) as server,
+        open_socket(outside.holder, lab.manager.ip, socket.SOCK_DGRAM) as client,
+    ):
+        server.bind(("0.0.0.0", 53))
+        client.connect((lab.manager.ip, 8005))
+        server.sendto(b"early", client.getsockname())
+        client.send(b"?")
+        _, sender = server.recvfrom(1)
+        server.sendto(b"reply", sender)
+        assert (sender[0], client.recv(10)) == (outside.ip, b"reply")
