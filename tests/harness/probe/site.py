@@ -131,8 +131,8 @@ class Site(Lab):
         engine = Engine(host.name, host=host, args=("--config-file", "/mnt/daemon.json"))
         self.engines[host.name] = self.enter_context(engine)
         import_image(engine)
-        bridge = rest(engine, "GET", "/networks/bridge")["IPAM"]["Config"][0]["Subnet"]
-        address = str(ipaddress.ip_network(bridge, strict=False)[1])
+        (bridge,) = json.loads(host.run(["ip", "-4", "-json", "address", "show", "docker0"]).stdout)
+        address = bridge["addr_info"][0]["local"]
         self.servers.add_echo(host.holder, host.name, BRIDGE_SERVICE_PORT, address)
 
     def _start_swarm(self) -> None:
