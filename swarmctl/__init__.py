@@ -1,6 +1,6 @@
 """The command line: `docker swarm`, `docker node` and similar commands, over the Engine REST API.
 
-It depends only on that API, not on the daemon's code, so it works with a stock engine too. Start
+It depends only on that API, not on the daemon's code, so it works with Docker Engine too. Start
 reading at `__main__.main`, then `cli`.
 """
 

@@ -167,7 +167,7 @@ def _command_hint(error: click.UsageError) -> str:
 
 
 def _open_standard_streams() -> None:
-    """Give each closed one /dev/null. Else the connection to the daemon would get its number."""
+    """Open /dev/null for closed standard streams, so that no socket gets their descriptors."""
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, os.fdopen(os.open(os.devnull, os.O_RDWR), mode))

@@ -27,7 +27,7 @@ MAX_ERROR_BYTES = 1 << 20
 _CHUNK_BYTES = 1 << 16
 _NO_HOST = "api.moby.localhost"  # the Host header where the address has no name
 
-# What to do about an error of OpenSSL whose reason ends like this.
+# Advice for OpenSSL errors, by the suffix of their reason.
 _TLS_HINTS = (
     (
         "ALERT_HANDSHAKE_FAILURE",
@@ -220,7 +220,9 @@ class Client:
         return self._checked(self._last, target)
 
     def upgrade(self, path: str, body: Any) -> tuple[socket.socket, bytes]:
-        """Send a POST request that makes the connection a raw stream, on which the daemon begins.
+        """Send a POST request that upgrades the connection to a raw stream.
+
+        The daemon writes first.
 
         Returns the socket, which `close` closes, and the first bytes of the stream. Raises
         `ConnectError` if the daemon does not upgrade the connection.

@@ -126,7 +126,7 @@ class ExecStream:
             del self._unsent[: self._connection.send(self._unsent)]
         except _NOT_READY:
             pass
-        except OSError:  # the reason may still wait to be read
+        except OSError:  # the daemon's error message may still be unread
             self._unsent.clear()
             self._reads_stdin = False
 

@@ -64,7 +64,7 @@ def _flatten(uses: Iterable[Any]) -> list[Any]:
 
 
 def pass_client(function: Callable[..., None]) -> Callable[..., None]:
-    """Pass a command the `Client` of the daemon that the global options name, before all else."""
+    """Pass a `Client` for the daemon in the global options as a command's first argument."""
 
     @functools.wraps(function)
     def wrapper(*args: Any, **params: Any) -> None:

@@ -42,12 +42,12 @@ def read_csr(path: str) -> str:
 class UserFiles:
     """Writes ca.pem, cert.pem and key.pem, for their owner only. A context manager.
 
-    Entering proves that the directory can be written, before the daemon is asked. Existing files
-    are touched only when all new ones are complete. The methods raise CliError.
+    Entering the context checks that the directory is writable, before the daemon is called.
+    Existing files are replaced only when all new files are complete. The methods raise CliError.
     """
 
     def __init__(self, directory: str, key: str | None, *, force: bool) -> None:
-        """Without `key`, key.pem is left alone. `force` allows to replace files."""
+        """Without `key`, key.pem is not changed. With `force`, existing files are replaced."""
         self.directory = os.path.abspath(directory)
         self._key = key
         self._force = force

@@ -42,9 +42,9 @@ def _created_at(stored: Json) -> float:
 def named(kind: str, name: str, stored: Sequence[Json]) -> list[Json]:
     """Return what `name` stands for, the newest last: its owner's versions, or one version.
 
-    Any stack can label a secret as a version, or take a name that has become free. So the owner is
-    the stack, or none, of the oldest version if that has the plain name. Raises CliError if there
-    is no such version, and several could be the owner.
+    Any stack can label a secret as a version, or take a name that has become free. So the oldest
+    version decides: if it has the plain name, its stack (or no stack) is the owner. Raises CliError
+    if there is no such version, and several could be the owner.
     """
     found = [version for version in stored if name in (base_name(version), version["Spec"]["Name"])]
     found.sort(key=_created_at)
@@ -168,7 +168,8 @@ def _kept_by_revisions(client: Client) -> set[str]:
 def remove_displaced(client: Client, service: Json) -> None:
     """Remove the old versions that `service` kept only for a rollback, now that it was updated.
 
-    A swarmd leader would do so a little later. This is for the swarms that a stock manager leads.
+    A swarmd leader would do so a little later. This is for the swarms that a Docker Engine manager
+    leads.
     """
     for kind in KINDS if "PreviousSpec" in service else ():
         before, after = (

@@ -205,13 +205,13 @@ def _line(entry: Json) -> str:
 
 
 def _escaped(text: str) -> str:
-    """Write invisible characters, such as those that turn a line round, as JSON's escapes."""
+    """Escape invisible characters, such as right-to-left overrides, as JSON does."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() or c in "\n\t" else json.dumps(c)[1:-1] for c in text)
 
 
 def _word(text: str) -> str:
-    """Quote a client's text if it could pass for further fields of the line."""
+    """Quote a client's text if it could be mistaken for further fields of the line."""
     is_plain = text.isascii() and text.isprintable() and not any(mark in text for mark in " (),'")
     return text if is_plain else ascii(text)

@@ -77,7 +77,7 @@ def _new_passphrase(client: Client, options: Options) -> tuple[str, str]:
 @_archive_errors()
 def create(client: Client, options: Options, path: str) -> None:
     """Write the state of a running manager to a file."""
-    # Imported where it is used: 10 ms for every command would take `node ls` beyond its 200 ms.
+    # Imported here because it would add 10 ms to the start of every command.
     from swarmd.base.archive import files, unpack
 
     if os.path.exists(path) and not options["force"]:

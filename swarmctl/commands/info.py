@@ -92,7 +92,7 @@ def _token_warnings(client: Client, info: Info) -> list[str]:
 def _is_swarmd(client: Client) -> bool:
     """Whether the daemon is swarmd.
 
-    The responses of a stock engine are shown as docker shows them.
+    The responses of a Docker Engine are shown as docker shows them.
     """
     try:
         components = client.get("/version").json().get("Components")

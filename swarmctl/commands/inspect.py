@@ -28,8 +28,8 @@ def inspect_command(
 ) -> click.Command:
     """Make the `inspect` command for one kind of object.
 
-    `fetch` returns the typed object and its JSON, `describe` its text for people. With `raw_too`, a
-    template that does not fit the typed object is tried on the JSON.
+    `fetch` returns the typed object and its JSON. `describe` returns the text for --pretty. With
+    `raw_too`, a template that fails on the typed object is tried on the JSON.
     """
 
     @click.command(cls=Command, help=f"Display detailed information on one or more {plural}.")

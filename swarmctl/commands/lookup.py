@@ -41,7 +41,7 @@ def own_node(client: Client, reference: str) -> str:
 
 
 def swarmd_version(node: dict[str, Any]) -> str:
-    """Return the version of swarmd on a node of the API; "" for a stock engine."""
+    """Return the version of swarmd on a node of the API; "" for a Docker Engine."""
     labels = node.get("Description", {}).get("Engine", {}).get("Labels") or {}
     return str(labels.get("swarmd.version", ""))
 

@@ -65,7 +65,8 @@ class _DrainWatch:
 
     def is_done(self) -> bool:
         """Show the progress, and return whether the node is empty. Raises if it was cancelled."""
-        # In this order: if the node still has its label, the list knows the drain's deadline.
+        # The order matters: if the node still has its drain label, the list has the drain's
+        # deadline.
         asked_at, listed = time.monotonic(), self._client.get("/swarmd/drains").json()
         node = self._client.get(node_path(self._node_id)).json()
         labelled = DRAIN_LABEL in (node["Spec"].get("Labels") or {})

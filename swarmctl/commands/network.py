@@ -182,7 +182,7 @@ def create(client: Client, options: Options, name: str) -> None:
         if flag in options.changed:
             request[field] = options[flag]
     if not client.supports(1, 44):
-        request["CheckDuplicate"] = True  # later daemons check it always
+        request["CheckDuplicate"] = True  # newer daemons always check for duplicates
     response = client.post("/networks/create", request).json()
     echo(response.get("Id", ""))
 

@@ -1,4 +1,4 @@
-"""`node inspect --pretty`: one node for people, in docker's exact layout."""
+"""`node inspect --pretty`: a readable description of a node, in docker's exact layout."""
 
 from __future__ import annotations
 

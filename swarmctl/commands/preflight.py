@@ -1,8 +1,8 @@
-"""`preflight`: what would stop working if a stock swarm moved to swarmd. It changes nothing.
+"""`preflight`: lists what would stop working if a Docker Engine swarm migrated to swarmd.
 
-The rules say of a stock manager's JSON what swarmd's executor, allocator and network service say of
-a task; see docs/guide/containers.md. `tests/cli/test_cli_preflight.py` compares them with the
-executor's.
+The command changes nothing. It applies the rules of swarmd's executor, allocator and network
+service to a Docker Engine manager's JSON; see docs/guide/containers.md.
+`tests/cli/test_cli_preflight.py` compares these rules with the executor's.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class SwarmSnapshot(NamedTuple):
 
 
 class Obstacle(NamedTuple):
-    """Something that `stops` working, or else only changes."""
+    """A feature that a migration affects. It breaks if `stops` is true, and otherwise changes."""
 
     subject: str
     text: str
@@ -66,7 +66,8 @@ def preflight(client: Client) -> None:
         "/nodes"
     ).json()  # first, for the usual error on a node that is not a manager
     networks, services = client.get("/networks").json(), client.get("/services").json()
-    # A service names the networks host and bridge by ids of the swarm's, which are not listed.
+    # A service refers to the networks host and bridge by swarm-scoped ids, which the API does not
+    # list.
     listed = {name for network in networks for name in (network["Id"], network["Name"])}
     for target in sorted(
         {network_id for service in services for network_id in _network_ids(service)} - listed
@@ -199,7 +200,7 @@ def _of_task(service: Json, swarm: SwarmSnapshot) -> Iterator[str]:
 
 
 def _too_new(service: Json, swarm: SwarmSnapshot) -> Iterator[str]:
-    """A stock node ignores a setting that its engine does not know; swarmd rejects the task."""
+    """Docker Engine ignores a setting that it does not know, but swarmd rejects the task."""
     container = _get(service, "Spec", "TaskTemplate", "ContainerSpec") or {}
     needs = {}
     check = container.get("Healthcheck") or {}
@@ -261,7 +262,7 @@ def _name(swarm_object: Json) -> str:
 
 
 def _engine(node: Json) -> tuple[int, ...]:
-    """Return major and minor version; for an unknown one, a version that lacks nothing."""
+    """Return the major and minor version. An unknown version counts as the newest."""
     found = re.match(r"(\d+)\.(\d+)", _get(node, "Description", "Engine", "EngineVersion") or "")
     return (int(found[1]), int(found[2])) if found else (1_000,)
 

@@ -22,7 +22,7 @@ from swarmctl.output import echo, warn
 from swarmctl.versions import Json
 
 UPDATE_ATTEMPTS = 5
-# No update pauses if all tasks had the new version before it, so they could fail for ever.
+# If all tasks already had the new version, the update never pauses, even if they keep failing.
 FAILURES_MAX = 3
 
 
@@ -126,7 +126,7 @@ def _update(
 
 
 def _require_recovery(client: Client, service: Json) -> None:
-    """Raise CliError unless the new tasks of a paused update run: it would only stop more."""
+    """Raise CliError unless a paused update's new tasks run. Resuming it would stop more tasks."""
     query = filter_query([("service", service["ID"]), ("_up-to-date", "true")])
     tasks = client.get("/tasks", query).json() or []
     wanted = [task for task in tasks if task["DesiredState"] in ("ready", "running")]

@@ -73,7 +73,7 @@ def stats(client: Client, options: Options, services: Sequence[str]) -> None:
 
 
 def _next(client: Client, path: str) -> Json:
-    """Wait for the next result. A change of leader or a restart of the daemon is waited out."""
+    """Wait for the next result, and retry during a change of leader or a restart of the daemon."""
     said = ""
     while True:
         time.sleep(INTERVAL_SECONDS)

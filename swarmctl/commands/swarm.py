@@ -55,7 +55,7 @@ _NO_ADDRESS = (
 
 
 def _empty_spec() -> dict[str, Any]:
-    """Return a cluster spec without any values, as stock clients send it."""
+    """Return a cluster spec without any values, as the docker CLI sends it."""
     return {
         "Labels": None,
         "Orchestration": {},
@@ -342,14 +342,14 @@ def _set_permanent_tokens(client: Client, spec: dict[str, Any], rule: str) -> tu
     if rule not in ("allow", "warn", "deny"):
         raise CliError(f'invalid rule "{rule}" for permanent tokens, use allow, warn or deny')
     _label(client, spec, PERMANENT_LABEL, rule)
-    # Tokens that were copied before must also stop working while a stock manager leads.
+    # Tokens that were copied before must also stop working while a Docker Engine manager leads.
     return ("worker", "manager") if rule == "deny" else ()
 
 
 def _label(client: Client, spec: dict[str, Any], name: str, value: str) -> None:
     """Store a setting of swarmd in the spec, as a label.
 
-    Raises CliError if the daemon is a stock engine, which would ignore the setting.
+    Raises CliError if the daemon is a Docker Engine, which would ignore the setting.
     """
     with only_swarmd("enforce rules for join tokens"):
         client.get("/swarmd/tokens")

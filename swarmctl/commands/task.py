@@ -1,6 +1,6 @@
 """Tasks: ls, why, exec.
 
-Docker has none of them. The first two also work with stock engines, but `why` then explains less.
+Docker has none of them. The first two also work with Docker Engine, but `why` then explains less.
 """
 
 from __future__ import annotations

@@ -23,12 +23,12 @@ from swarmctl.output import echo
 from swarmctl.tabwriter import align
 from swarmd.gocompat.units import size_text
 
-# Tasks of a service that are explained in full, and tasks named as having the same problem.
+# How many of a service's tasks are explained in full, and how many are listed as similar.
 SHOWN_MAX = 5
 _FAILED = ("failed", "rejected", "orphaned")
 _FINE = ("running", "complete")
 _STATE_WORDS = {"ready": "waiting to start"}
-# As swarmd's workers and stock engines write them into a task's error.
+# As swarmd's workers and Docker Engine write them into a task's error.
 _OUT_OF_MEMORY, _UNHEALTHY = ": out of memory", "unhealthy container"
 _EXIT_CODES = {126: "the command cannot be run", 127: "the command was not found"}
 
@@ -157,7 +157,7 @@ def _explain(client: Client, names: Names, task_id: str, alike: list[str] | None
     except ApiError as error:
         if "page not found" not in error.message:
             raise
-        task = client.get(path).json()  # a stock engine, which has no `why`
+        task = client.get(path).json()  # a Docker Engine, which has no `why`
     for title, text in _summary(task, names, alike or []):
         if text:
             echo(f"{title + ':':<9}{printable(text, keep='')}")
@@ -182,7 +182,7 @@ def _summary(task: Task, names: Names, alike: list[str]) -> Iterator[tuple[str, 
     yield "Also", ", ".join(alike[:SHOWN_MAX]) + more
     yield "Node", names.node(task.get("NodeID", ""))
     yield "State", f"{_state(task)} ({since})"
-    if _state(task) not in _FAILED:  # then it only names the last step, such as "started"
+    if _state(task) not in _FAILED:  # a failed task's message is only its last step
         yield "Message", status.get("Message", "")
     yield "Error", error + unhealthy
     if unhealthy:

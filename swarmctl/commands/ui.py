@@ -41,7 +41,7 @@ LISTEN_DEFAULT = "127.0.0.1:0"
 def ui(client: Client, allow_changes: bool, listen: str, no_open: bool) -> None:
     """Open the web UI of the swarm in the browser."""
     host, port = listen_address(listen)
-    # Imported here: the web server doubles the start of every command, and `node ls` has 200 ms.
+    # Imported here because loading the web server would double the start-up time of every command.
     import asyncio
 
     from swarmd.ui.daemon import DaemonAddress

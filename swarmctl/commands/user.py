@@ -104,7 +104,7 @@ def renew(client: Client, options: Options, name: str) -> None:
 
 
 def _issue(client: Client, options: Options, path: str, request: dict[str, Any]) -> None:
-    """Have a certificate signed, write the files, and print how to use them."""
+    """Request a signed certificate, write the files, and print how to use them."""
     # Imported here: its library would slow down the start of every other command.
     from swarmctl.userfiles import UserFiles, new_key_and_csr, read_csr
 

@@ -98,7 +98,8 @@ def run_config(
     command = [program, *arguments, "config", *options]
     done = subprocess.run(command, input=stdin, capture_output=True, check=False)
     lines = [_message(line) for line in done.stderr.decode(errors="replace").splitlines()]
-    # `docker stack deploy` needed that key for years, and other users of the file may still.
+    # `docker stack deploy` required that key for years, and other tools that read the file may
+    # still need it.
     text = "\n".join(line for line in lines if "`version` is obsolete" not in line)
     if (unknown := text.removeprefix("unknown flag: ").partition("\n")[0]) in _NEWER_FLAGS:
         rest = [[word for word in words if word != unknown] for words in (arguments, options)]

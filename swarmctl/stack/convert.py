@@ -70,7 +70,7 @@ def convert(
 
 def _network(context: Context, key: str, name: str, entry: Json) -> Json:
     driver, options = entry.get("driver", "overlay"), entry.get("driver_opts") or {}
-    if driver == "bridge":  # Compose's default; what it means to the services is an overlay network
+    if driver == "bridge":  # Compose's default, whose equivalent for services is an overlay network
         driver = "overlay"
         for option in [option for option in options if ".network.bridge." in option]:
             path = f"networks.{key}.driver_opts.{option}"

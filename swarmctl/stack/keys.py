@@ -107,14 +107,14 @@ _REASONS = {
     "bind /var/run/docker.sock under `volumes`": _service("use_api_socket"),
 }
 IGNORED = {key: reason for reason, keys in _REASONS.items() for key in keys}
-"""The service runs without these. By key, the reason."""
+"""Keys that a service can run without, each with the reason why it is ignored."""
 
 REFUSED = {
     **dict.fromkeys(["models", "services.*.models"], "a swarm has no model runner"),
     "services.*.provider": "a swarm runs containers only, and no provider plugins",
     "services.*.volumes.*.image": "services cannot mount images",
 }
-"""The service would be of no use without these. By key, the reason."""
+"""Keys that a service cannot work without, each with the reason why it is refused."""
 
 _PARENTS = {
     key.rsplit(".", depth)[0]

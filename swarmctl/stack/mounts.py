@@ -127,7 +127,7 @@ def _volume_options(context: Context, path: str, entry: Json) -> Json:
     options = {"NoCopy": own.get("nocopy"), "Labels": own.get("labels")}
     if own.get("subpath"):
         options["Subpath"] = own["subpath"]
-        if context.api_version < (1, 45):  # the whole volume in its place would be wrong data
+        if context.api_version < (1, 45):  # mounting the whole volume would expose the wrong data
             context.report.refuse(f"{path}.volume.subpath", "it needs API version 1.45")
     if source and not declared.get("external"):
         options["Labels"] = context.labels(declared.get("labels", {}) | own.get("labels", {}))

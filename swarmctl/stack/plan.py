@@ -55,7 +55,7 @@ def candidate_versions(stack: str, kind: str, name: str, stored: Stored) -> list
 
 
 def plan(stack: Stack, stored: Stored, *, prune: bool = False) -> list[Step]:
-    """Return the steps in their order. They are void if the stack's report has errors afterwards.
+    """Return the steps in order. They are invalid if planning adds errors to the stack's report.
 
     `prune` removes the stack's services that the file does not have.
     """
@@ -179,7 +179,7 @@ def _file_steps(
             current.add(old["ID"])
             if wanted is not None and stack_of(old) == stack.name:
                 yield from _relabel(kind, old, wanted["Labels"])
-    for name in reversed(chosen):  # `a.v2` of the file first, before `a` comes to be called so
+    for name in reversed(chosen):  # handle the file's own `a.v2` before `a` is renamed to `a.v2`
         for spec in specs.values():
             versions.point_to(kind, spec, name, *chosen[name])
 

@@ -64,7 +64,7 @@ def parse_cron(expression: str, zone: str = "UTC") -> Cron:
     """Read a cron expression and the IANA name of its time zone.
 
     The expression has five fields, or six with the seconds first, or is one of `NICKNAMES`. Raises
-    ValueError with a text that shows a right expression or zone.
+    ValueError with a text that shows a valid expression or zone.
     """
     fields = NICKNAMES.get(expression.strip().lower(), expression).split()
     try:
@@ -84,7 +84,7 @@ def check_zone(zone: str) -> None:
     """Raise ValueError, with the most similar name, unless `zone` is an IANA time zone."""
     if zone == "UTC" or zone in _zones():
         return
-    # Only places: the abbreviation that is most similar to CEST is EST, six hours away.
+    # Suggest only place names. The abbreviation most similar to CEST is EST, a very different zone.
     places = [name for name in _zones() if "/" in name and not name.startswith("Etc/")]
     spellings = {name.rpartition("/")[2].lower(): name for name in places}
     spellings |= {name.lower(): name for name in (*places, "UTC")}

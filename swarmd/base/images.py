@@ -95,7 +95,7 @@ def parse(text: str) -> ImageReference | None:
 
 
 def is_host(domain: str) -> bool:
-    """Whether `domain`, the first part of an image reference, is a host name and no path."""
+    """Whether `domain`, the first part of an image reference, is a host name rather than a path."""
     return "." in domain or ":" in domain or domain == "localhost"
 
 

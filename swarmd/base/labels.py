@@ -53,7 +53,7 @@ RAW_SOCKETS = "CAP_NET_RAW"  # the capability that this profile drops
 STOP_DELAY_LABEL = "swarmd.stop-delay"
 """Of a container spec: see `stop_delay_of`."""
 STOP_DELAY_SECONDS_MAX = 600
-TOKENS_FOR_ADMINS = "only-admins-may-read-join-tokens"  # what others get in their place
+TOKENS_FOR_ADMINS = "only-admins-may-read-join-tokens"  # shown to non-admins
 DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 
 _DEPENDENCY = re.compile(rf"([\w-]+)(?::({'|'.join(CONDITIONS)}))?(:optional)?", re.ASCII)

@@ -23,7 +23,8 @@ NESTED_MAX = 100
 FIELDS_MAX = 10_000
 """Maximum fields examined in a message from an unknown peer: about 10 ms of work.
 
-A field that has to be mended counts once more, and so do each `_NUMBER_BYTES` of its numbers.
+A field that needs repair counts twice. Every `_NUMBER_BYTES` bytes of numbers count as one more
+field.
 """
 _NUMBER_BYTES = 6
 

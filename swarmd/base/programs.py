@@ -18,7 +18,7 @@ PROGRAMS = {
 
 
 def find_program(name: str) -> str | None:
-    """Return the path of a program, looking also where only root's PATH usually does."""
+    """Return the path of a program. Also searches directories that are only in root's PATH."""
     return shutil.which(name) or shutil.which(name, path="/usr/local/sbin:/usr/sbin:/sbin")
 
 

@@ -12,8 +12,8 @@ class TokenBucket:
     """Allows `burst` units at once and `per_second` units after that, for each key separately.
 
     A key is whatever is limited: a node id, or `network_of(address)`. Leave it out for a single
-    limit. Of more than `keys_max` keys the one used longest ago starts again with a full bucket.
-    `now` is in monotonic seconds; the caller passes it, so that simulations can run this code.
+    limit. If there are more than `keys_max` keys, the least recently used one is forgotten. `now`
+    is in monotonic seconds; the caller passes it, so that simulations can run this code.
     """
 
     def __init__(self, burst: float, per_second: float, keys_max: int = 10_000) -> None:
@@ -26,8 +26,8 @@ class TokenBucket:
     def take(self, now: float, key: str = "", amount: float = 1) -> bool:
         """Take `amount` tokens; return False and take none if there is not even one.
 
-        `amount` may be more than there are. The debt is paid before the next token is given. `now`
-        is in seconds.
+        `amount` may exceed the available tokens. The balance then becomes negative, and must refill
+        before the next call succeeds. `now` is in seconds.
         """
         tokens = self._tokens(now, key)
         if tokens < 1:

@@ -1,4 +1,4 @@
-"""The labels that make a job run by the clock.
+"""The labels that define a scheduled (cron) job.
 
 Clients and the daemon both use this module, which therefore imports nothing of the daemon.
 """
@@ -34,8 +34,8 @@ _DURATION = re.compile(r"0|(?=.)(?:(\d{1,6})h)?(?:(\d{1,6})m)?(?:(\d{1,6})s)?", 
 class Schedule(NamedTuple):
     """When a job runs.
 
-    `overlap` says what happens if a time comes while the last run goes on. A time that was missed
-    is made up for at most `catch_up_seconds` later.
+    `overlap` says what happens if a run is due while the previous one is still in progress. A
+    missed run is started late, but by at most `catch_up_seconds`.
     """
 
     cron: Cron
@@ -46,7 +46,7 @@ class Schedule(NamedTuple):
 def schedule_of(labels: Mapping[str, str]) -> Schedule | None:
     """Return the schedule in a service's labels, or None.
 
-    Raises ValueError, with a text that shows a right value, also for a misspelled label.
+    Raises ValueError for an invalid value or a misspelled label. The message shows a valid example.
     """
     for name in sorted(labels):
         if name not in LABELS and _is_misspelled(name):

@@ -1,9 +1,9 @@
 """The interface of every control loop (planner): look at the state, return a plan.
 
 A planner decides and never acts. It gets a view of the store, a key (such as a service id) and the
-moment, and returns the changes it wants. One shared runner (`manager/leader/reconciler.py`) watches
-the store, and batches, commits and retries the changes of all planners. Events only say which keys
-to plan again.
+current time, and returns the changes it wants. One shared runner (`manager/leader/reconciler.py`)
+watches the store, and batches, commits and retries the changes of all planners. Events only say
+which keys to plan again.
 
 Two properties hold for every planner and are tested for each: planning twice on the same view gives
 the same plan, and replanning on the result soon gives an empty one.
@@ -111,9 +111,9 @@ class PlanContext(Struct, frozen=True):
     """What a planner may use besides the view: time, new ids, random bytes, and its memo.
 
     `now` is seconds since the epoch. `uptime` is seconds on a clock that nobody can set, to measure
-    how long something lasts; it starts anew with each leader. `new_id` and `token` are seeded in
-    tests and simulation. `memo` is the `Plan.memo` that this planner returned last time for this
-    key, while the same manager leads. It can always be None; the planner must then work without it.
+    how long something lasts; it restarts with each leader. `new_id` and `token` are seeded in tests
+    and simulation. `memo` is the `Plan.memo` that this planner returned last time for this key,
+    while the same manager leads. It can always be None; the planner must then work without it.
     `on_failure` gets the id of an object and the unexpected exception that its planning has raised.
     """
 
@@ -177,7 +177,7 @@ class Planner(Protocol):
     runner checks it. `docs/reference/owners.md` lists all fields.
     """
     sees_tasks: bool = True
-    """False if changes of tasks do not matter to it. In a busy swarm, nearly all changes are."""
+    """False if the planner ignores task events, which are nearly all events in a busy swarm."""
     quiet_seconds: float = QUIET_SECONDS
     """Seconds without events before a key is planned; 0 means in the next iteration of the loop."""
     burst_seconds: float = BURST_SECONDS_MAX
@@ -269,9 +269,9 @@ def make(changes: Iterable[Change], tx: Transaction) -> None:
 
 
 def make_where_possible(changes: Iterable[Change], tx: Transaction) -> list[SwarmError]:
-    """Add those `changes` to the transaction `tx` that are still possible.
+    """Add each change that is still possible to the transaction `tx`.
 
-    Returns the others' errors.
+    Returns the errors of the changes that were left out.
     """
     refused: list[SwarmError] = []
     for change in changes:

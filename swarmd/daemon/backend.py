@@ -110,7 +110,7 @@ class NodeBackend:
         return await self._node.init(options, settings)
 
     async def join(self, request: JoinRequest) -> list[str]:
-        """Join a swarm; return warnings. Stock errors of a manager are raised unchanged."""
+        """Join a swarm and return warnings. A manager's standard errors are raised unchanged."""
         settings = NodeSettings(
             local_addr=local_address_towards(request.remote_addr),
             remote_addr=request.remote_addr,
@@ -130,7 +130,7 @@ class NodeBackend:
             raise HTTPError(503, text) from None
         except (InvalidArgument, PermissionDenied) as error:
             if not error.message.startswith("join token "):
-                raise  # a stock text, which scripts know with its gRPC prefix
+                raise  # Docker Engine's text, which scripts match with its gRPC prefix
             raise HTTPError(status_and_message(error)[0], error.message) from error
         except WrongNodeState as error:
             raise HTTPError(503, error.message) from error
@@ -227,7 +227,7 @@ class NodeBackend:
     async def leader_without(self, service: str) -> str:
         """Return the leader's node id if its Health service does not know `service`; else "".
 
-        Stock managers do not know the names that only swarmd has.
+        Docker Engine managers do not know the names that only swarmd has.
         """
         try:
             return await self._manager().leadership.leader_without(service)

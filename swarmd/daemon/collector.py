@@ -1,6 +1,6 @@
 """Prometheus metrics of a swarm, computed at each request.
 
-Metrics `swarm_*` are those of stock engines; `swarmd_*` are ours.
+Metrics `swarm_*` are those of Docker Engine; `swarmd_*` are ours.
 """
 
 from __future__ import annotations

@@ -20,8 +20,8 @@ log = logging.getLogger(__name__)
 USUAL_SOCKET = "/var/run/docker.sock"
 # The engine has one list of plugins per type; managers expect one list of (type, name).
 _TYPES = ("Log", "Network", "Volume", "Authorization")
-# The network drivers that the executor supports. Schedulers, including stock ones, place a task
-# only on nodes with the drivers of its networks. `NodeNetwork` adds overlay where it works.
+# The network drivers that the executor supports. Schedulers, including Docker Engine's, place a
+# task only on nodes with the drivers of its networks. `NodeNetwork` adds overlay where it works.
 NETWORKS = ("bridge", "host", "null")
 _OPTIONAL_NETWORKS = ("ipvlan", "macvlan")  # only if the engine lists them
 # Maximum bytes of the engine's labels that are sent to managers; further labels are left out.

@@ -56,7 +56,7 @@ def node_metrics(view: View) -> Iterator[GaugeMetricFamily]:
 
 
 def drain_metrics(view: View, now: float) -> Iterator[GaugeMetricFamily]:
-    """Yield the tasks that are left on each node that is being drained, by how far they are."""
+    """Yield the number of tasks left on each draining node, by the progress of their move."""
     left = _family(
         "drain_tasks", "Tasks that a drain has yet to move or stop", "node", "node_id", "state"
     )
@@ -81,7 +81,7 @@ def volume_metrics(view: View) -> Iterator[GaugeMetricFamily]:
 
 
 def user_metrics(view: View) -> Iterator[GaugeMetricFamily]:
-    """Yield when each user's certificate ends. Unlike those of nodes, none is renewed by itself."""
+    """Yield when each user's certificate expires. These are not renewed automatically."""
     expiry = _family("user_expiry_timestamp_seconds", "Expiry time of a user's certificate", "user")
     for resource, user in users.USERS.all(view):
         if users.USERS.key_of(resource) == user.name:
@@ -136,7 +136,7 @@ def schedule_metrics(view: View) -> Iterator[GaugeMetricFamily]:
         success.add_metric(name, max(good, default=0))
         try:
             schedule = schedule_of(service.spec.annotations.labels)
-        except ValueError:  # a stock leader stores any label
+        except ValueError:  # a Docker Engine leader does not validate the label
             schedule = None
         has_failed = bool(finished) and finished[0].result == schedules.FAILED
         failed.add_metric(name, has_failed or schedule is None)

@@ -251,7 +251,8 @@ def resolve(options: dict[str, Any]) -> DaemonConfig:
         raise click.UsageError("--tlscacert, --tlscert and --tlskey must be specified together")
     for host in hosts:
         check_host(host)
-    # Users cannot create the first user, nor unlock a manager: somebody else must get in.
+    # Swarm users can neither create the first user nor unlock a manager, so another way to reach
+    # the API is required.
     if not any(all(files) or host.startswith("unix://") for host in hosts):
         hosts = (f"unix://{run_dir}/swarmd.sock", *hosts)
     engine = options["engine"]

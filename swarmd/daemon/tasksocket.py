@@ -1,9 +1,9 @@
 """The socket of the REST API that tasks get when they mount the Docker socket.
 
-A bind mount holds the socket's inode, and an inode cannot be listened on a second time. So a keeper
-process holds the listening socket while swarmd restarts, and gives it back. Clients that connect
-meanwhile wait in its backlog. If both processes were lost, a socket with a new name is made, by
-which the executor knows the tasks that must be replaced.
+A bind mount refers to the socket's inode, and a new process cannot listen on that inode again. So a
+keeper process holds the listening socket while swarmd restarts, and then hands it back. Clients
+that connect meanwhile wait in the backlog. If both processes die, a socket with a new name is
+created. The executor then replaces the tasks that mount the old name.
 """
 
 from __future__ import annotations
@@ -81,7 +81,10 @@ class TaskSocket:
         return Path(source).parent == self._directory and source != self._path
 
     def share(self) -> str:
-        """Return the path to mount, from now on kept over restarts. Raises `TaskFailed`."""
+        """Return the path to mount, and keep the socket open across restarts.
+
+        Raises `TaskFailed`.
+        """
         try:
             if self.listener is None:
                 raise OSError(self._error)
@@ -186,7 +189,7 @@ class TaskSockets:
         }
 
     def listeners(self) -> dict[socket.socket, Principal]:
-        """Return the open sockets, each with whom its clients are taken for."""
+        """Return the open sockets, each with the identity that its clients get."""
         pairs = self.by_role.items()
         return {
             task_socket.listener: Principal("task", role)
@@ -212,10 +215,11 @@ def _listening(path: Path) -> socket.socket:
 
 
 def copy_access(model: str, path: str) -> None:
-    """Let those users open `path` who may open `model`. Raises `OSError`.
+    """Give `path` the same access permissions as `model`. Raises `OSError`.
 
-    Giving a file away takes CAP_CHOWN. Others name the owner and the group of `model` in an access
-    list, without which a container's root that has dropped its capabilities would be refused.
+    Changing a file's owner requires CAP_CHOWN. Without it, the owner and the group of `model` are
+    added to an ACL instead. Otherwise a container's root user without capabilities would be denied
+    access.
     """
     found, own = os.stat(model), os.stat(path)
     if (found.st_uid, found.st_gid, found.st_mode) == (own.st_uid, own.st_gid, own.st_mode):

@@ -1,7 +1,7 @@
 """Read, resolve and choose listen, advertise and data path addresses.
 
-Nothing here asks the system: callers pass the interfaces in. The error texts are the stock ones,
-because the docker CLI adds a hint to some of them. Start at `resolve_init`.
+This module makes no system calls: callers pass the interfaces in. The error texts are Docker
+Engine's, because the docker CLI adds a hint to some of them. Start at `resolve_init`.
 
 See docs/reference/behaviour.md#errors-of-swarm-commands.
 """
@@ -81,7 +81,7 @@ def with_defaults(text: str, name: str) -> str:
     """Add the default host and port where the address has none.
 
     Raises `HTTPError` (400) with `name` for an empty address. Text that cannot be read is returned
-    unchanged, as in stock engines.
+    unchanged, as in Docker Engine.
     """
     if not text:
         raise bad_request(f"invalid {name} {quote(text)}: invalid empty address")

@@ -1,7 +1,7 @@
 """Writes requests to the audit log. Start at `Auditor.middleware`.
 
 An entry has no body, header, query string or error text, since any of them may contain a secret.
-Of a client's texts only the name of the object gets there.
+The object's name is the only client-supplied text in an entry.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ from swarmd.http.relay import RelayedResponse
 
 # Limit for looking up an object's name and id. If that fails, the entry has the client's text.
 LOOKUP_TIMEOUT_SECONDS = 2.0
-# Changes and execs that one deployer may ask for at once; after these, one per `CHANGE_SECONDS`. So
-# it takes days, not minutes, to push an entry out of the log.
+# The burst of changes and execs that one deployer may request; after that, one per
+# `CHANGE_SECONDS`. So a deployer needs days, not minutes, to push an entry out of the log.
 CHANGES_BURST = 5000
 CHANGE_SECONDS = 5.0
 LOG_FULL = (
@@ -107,7 +107,7 @@ class Auditor:
         self._changes = TokenBucket(CHANGES_BURST, 1 / CHANGE_SECONDS)
 
     def install(self, application: web.Application) -> None:
-        """Enclose all middlewares but the first, which sends errors, and the last, which routes."""
+        """Wrap all middlewares except the first, which sends errors, and the last, which routes."""
         application.middlewares.insert(1, self.middleware)
         application.middlewares.insert(len(application.middlewares) - 1, self._before_route)
         application.on_response_prepare.append(self._on_response)
@@ -155,7 +155,7 @@ class Auditor:
         """Prepare the entry of a request that is authenticated.
 
         Raises an `HTTPError` for a deployer's change: 503 if the entry would be lost, 429 after too
-        many. Admins go on: they must free the disk.
+        many. Admins are exempt, so that they can free disk space.
         """
         pending = request[_PENDING_KEY]
         if pending.audited:
@@ -182,7 +182,10 @@ class Auditor:
             self._begin_stream(pending, response.status)
 
     async def _find_subject(self, pending: _Pending) -> None:
-        """Find the object of a request that was refused by its role. Clients mostly send its id."""
+        """Look up the object of a request that the caller's role forbids.
+
+        Clients usually send ids.
+        """
         notes, text = notes_of(pending.request), pending.request.match_info.get("id")
         kind = _STORED.get(pending.action.partition("-")[0])
         if notes.subject is None and text and kind is not None and pending.engine is None:

@@ -57,7 +57,7 @@ class ClientRejected(HTTPError):
 
 
 class _Certificate(Struct, frozen=True):
-    """What a client has proved in its handshake."""
+    """The certificate that a client presented in its TLS handshake."""
 
     common_name: str
     fingerprint: str

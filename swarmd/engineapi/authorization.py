@@ -218,7 +218,8 @@ class RestrictedClient(ControlClient):
     async def find_own(self, kind: ObjectKind[Any], text: str) -> str:
         """Return the id of the object that `text` names. Raises `Forbidden` if it is another's.
 
-        A task also must be one that the client could have started: a shell in it has its rights.
+        For a task, the client must also be allowed to deploy its spec, because a shell in the task
+        has the task's privileges.
         """
         found = await find(self, kind, text)
         if isinstance(found, api.Task):
@@ -283,7 +284,7 @@ class RestrictedClient(ControlClient):
             has_previous = stored.HasField("previous_spec")
             request.spec.CopyFrom(stored.previous_spec if has_previous else stored.spec)
             if not has_previous:
-                return  # the manager says so
+                return  # the manager reports the error
         spec = request.spec
         needs = await self._lacking(spec, stored.spec, "after the rollback " * is_rollback)
         is_automatic = _ROLLBACK in (spec.update.failure_action, spec.rollback.failure_action)
@@ -346,9 +347,9 @@ class RestrictedClient(ControlClient):
         return {network.id: network for network in found if isinstance(network, api.Network)}
 
     async def _look_up(self, spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> None:
-        # A read at the leader takes a round trip to a quorum, almost as long as the write. What the
-        # service has already is judged by this manager's own copy: if that lags, a deployer only
-        # keeps a little longer what was its own.
+        # A read at the leader takes a round trip to a quorum, almost as long as the write. So the
+        # service's existing references are checked against this manager's copy of the store. If
+        # that copy lags, a deployer only keeps its former access a little longer.
         kept = _references(stored) if stored is not None else {}
         for kind, id in _references(spec):
             own_copy = self._own_copy(kind, id) if (kind, id) in kept else None

@@ -107,7 +107,7 @@ class LocalState(Struct, frozen=True):
     node_addr: str = ""  # advertised or local address, no port
     is_manager: bool = False  # a manager runs here or is starting
     control_available: bool = False  # Control calls can be made
-    error: str = ""  # the stock text if locked or expired, else the reason of the error state
+    error: str = ""  # Docker Engine's text if locked or expired, else the reason for the error
     certificates_expired: bool = False
     remotes: tuple[Remote, ...] = ()
     warning: str = ""  # something that failed at the start without stopping the node
@@ -122,7 +122,7 @@ class BackupSummary(Struct, frozen=True):
     last_time: float
     last_file: str
     next_time: float
-    warning: str  # why the operator must look; empty if all is well
+    warning: str  # a problem that needs the operator's attention, or empty
 
 
 class HostFacts(Struct, frozen=True):
@@ -259,8 +259,8 @@ class Backend(Protocol):
     async def leader_without(self, service: str) -> str:
         """Return the leader's node id if its Health service does not know `service`; else "".
 
-        Stock managers do not know the names that only swarmd has. Also returns "" if the leader
-        cannot be asked.
+        Docker Engine managers do not know the names that only swarmd has. Also returns "" if the
+        leader cannot be asked.
         """
         ...
 

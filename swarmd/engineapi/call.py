@@ -202,7 +202,8 @@ class RestCall:
     async def fields(self, type_name: str) -> Fields:
         """Return the request body, which must be one JSON object. Raises a 400 `HTTPError`.
 
-        `type_name` is the Go type into which a stock engine decodes it; error texts name that type.
+        `type_name` is the Go type into which a Docker Engine decodes it; error texts name that
+        type.
         """
         return fields_of(await self.body_json(), type_name)
 

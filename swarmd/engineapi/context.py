@@ -28,7 +28,7 @@ from swarmd.rpc.peer import RpcClient
 
 # Asks a registry, with credentials, for an image's digest and platforms. See `registry.describe`.
 DescribeImage = Callable[[ImageReference, Mapping[str, str]], Awaitable[Any]]
-# Newest and oldest API version. moby HEAD has 1.56; current stock engines can serve down to 1.24.
+# Newest and oldest API version. moby HEAD has 1.56; current Docker Engines can serve down to 1.24.
 NEWEST = (1, 56)
 OLDEST = (1, 24)
 
@@ -86,7 +86,7 @@ class Context(Struct):
     def control(self) -> ControlClient:
         """Return the client for calls to the manager.
 
-        Raises a 503 with the stock engine's text when this node cannot reach a manager.
+        Raises a 503 with Docker Engine's text when this node cannot reach a manager.
         """
         try:
             control = ControlClient(self.backend.control(), CALL_SECONDS)

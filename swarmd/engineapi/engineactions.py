@@ -17,7 +17,7 @@ _KINDS = {
     "plugins": "plugin",
     "networks": "network",
 }
-# The last part of a path, where it says what is done. Others are parts of a name.
+# The final path segments that name an action. Any other segment is part of an object's name.
 _VERBS = frozenset(
     {"archive", "attach", "checkpoints", "copy", "create", "disable", "enable", "exec", "export"}
     | {"get", "json", "kill", "load", "pause", "prune", "pull", "push", "rename", "resize"}
@@ -32,7 +32,7 @@ _ACTIONS = {
 # Reads that give a shell, or the files of a container with the secrets in it.
 _AUDITED_READS = {"archive": "copy-out", "export": "export", "ws": "attach"}
 _NO_CHANGES = ("wait", "resize")
-# The only values of a query that are recorded. Others may be secret, as the arguments of a build.
+# Only these query parameters are recorded. Others, such as build arguments, may be secret.
 _NAMES = ("fromImage", "container", "name", "t", "repo")
 
 

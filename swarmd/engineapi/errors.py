@@ -1,7 +1,7 @@
 """Translate errors into the HTTP status and text that a REST client gets.
 
 There are two kinds. An `HTTPError` is this node's own response, and its text is shown unchanged.
-Any other `SwarmError` came from a manager call. Stock engines show those with a gRPC prefix, and
+Any other `SwarmError` came from a manager call. Docker Engine shows those with a gRPC prefix, and
 scripts match on it, so the prefix is added here.
 """
 

@@ -1,4 +1,4 @@
-"""Decode the JSON of requests, with the error texts of the decoder in stock engines."""
+"""Decode the JSON of requests, with the error texts of the decoder in Docker Engine."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def decode_json(body: bytes, *, strict: bool) -> Any:
 
 
 def has_more_values(value: Any, values_max: int) -> bool:
-    """Whether decoded JSON consists of more than `values_max` values. Looks at no more of them."""
+    """Whether decoded JSON has more than `values_max` values. Stops counting at that limit."""
     values = [value]
     for item in values:
         if isinstance(item, dict | list):

@@ -1,8 +1,8 @@
 """The TLS settings of a TCP listener, which follow the node's state in the swarm.
 
 A listener admits the swarm's users while this node is a manager that has their CA, and always the
-clients of the operator's own CA, if there is one. It shows the operator's certificate, or else one
-that it signs itself with the users' CA.
+clients of the operator's own CA, if there is one. It presents the operator's certificate, or else
+one that it signs itself with the users' CA.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class ListenerTLS:
         is_new = stored != self._stored
         if self._listen.cert_file:
             if stored and is_new:
-                # An earlier CA stays trusted. That admits nobody: its users are gone with it.
+                # An earlier CA stays trusted. That is harmless, because its users no longer exist.
                 ca_pem = authority.decode(stored).cert_pem
                 self._context.load_verify_locations(cadata=ca_pem.decode())
         elif stored:
@@ -159,7 +159,7 @@ class ListenerTLS:
         now = self._clock.monotonic()
         if now >= self._addresses_at + ADDRESSES_SECONDS:
             self._addresses_at = now
-            with suppress(OSError):  # then those of the last time are used
+            with suppress(OSError):  # on failure, keep the previous addresses
                 found = (
                     address for interface in self._interfaces() for address in interface.addresses
                 )

@@ -1,7 +1,8 @@
-"""The swarm's networks on this node, shown as a stock node shows them.
+"""The swarm's networks on this node, shown as a Docker Engine node shows them.
 
 The engine knows only copies of them, under other names and ids (`model.networks.copy_name`). The
-functions here turn its responses back; `LocalNetworks` is what the routes need from the node.
+functions here restore the swarm's names and ids in its responses; `LocalNetworks` is what the
+routes need from the node.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _EXPOSED_PORT = re.compile(r"([0-9]{1,5})(?:/(tcp|udp|sctp))?")
 
 
 class Attacher(Protocol):
-    """Attaches containers that are no tasks to the swarm's networks. Calls raise `HTTPError`."""
+    """Attaches standalone containers to the swarm's networks. Calls raise `HTTPError`."""
 
     @property
     def active(self) -> bool:
@@ -117,7 +118,7 @@ class LocalNetworks(Protocol):
 
 
 def show_container(container: Json, networks: LocalNetworks) -> None:
-    """Change a container, as the engine lists or inspects it, to what a stock node shows."""
+    """Rewrite the engine's JSON of a container to match what Docker Engine's swarm mode shows."""
     listed = "Names" in container
     labels = (container if listed else container["Config"]).get("Labels") or {}
     key = labels.pop(ATTACHMENT_LABEL, "") or labels.get(TASK_LABEL) or container["Id"]

@@ -1,9 +1,9 @@
-"""Find one object by id, name or id prefix, as stock engines do (moby cluster/helpers.go).
+"""Find an object by id, name or id prefix, as Docker Engine does (moby cluster/helpers.go).
 
 The exact id is tried first, then the exact name, then the id prefix. Several matches are refused as
 ambiguous, none as not found; both errors have no gRPC prefix.
 
-Unlike in stock engines, a host name means the node of that name that is not down: a host that has
+Unlike in Docker Engine, a host name means the node of that name that is not down: a host that has
 left and joined again is listed twice.
 """
 

@@ -1,6 +1,7 @@
-"""Who may call which route, and what the audit log calls it. Each route has one row here.
+"""The permission that each route requires, and the route's name in the audit log.
 
-A request that no row names is for admins. That includes all that is passed to the engine.
+Only admins may make requests that are not in the table. That includes all requests that are
+forwarded to the engine.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ class Permission(Enum):
 
 
 class Rule(Struct, frozen=True):
-    """One row of the table."""
+    """The access and audit settings of one route."""
 
     permission: Permission
     action: str
@@ -33,7 +34,7 @@ class Rule(Struct, frozen=True):
     target: ObjectKind[Any] | None = None
     """The kind of the object in the path, which must be in one of a deployer's stacks."""
     streams: bool = False
-    """Whether the request can last for long, so that a deployer's writes must not wait for it."""
+    """True for a long-running request. A deployer's writes do not wait for such a request."""
 
 
 def _read(action: str, *, audited: bool = False) -> Rule:
@@ -54,7 +55,7 @@ def _admin(action: str, *, audited: bool = True) -> Rule:
     return Rule(Permission.ADMIN, action, audited)
 
 
-# By method and path, as aiohttp's router shows it: without the pattern of `{id}`.
+# The keys are the method and the path as aiohttp's router shows it, without the pattern of `{id}`.
 RULES: dict[tuple[str, str], Rule] = {
     ("GET", "/_ping"): _read("ping"),
     ("HEAD", "/_ping"): _read("ping"),
@@ -123,14 +124,14 @@ RULES: dict[tuple[str, str], Rule] = {
     ("POST", "/swarmd/rebalances"): _deploy("service-rebalance"),
     ("GET", "/swarmd/rebalances"): _read("rebalance-list"),
     ("DELETE", "/swarmd/services/{id}/rebalance"): _deploy("rebalance-cancel", SERVICE),
-    # The local volumes of all nodes. A release can cost any service its data.
+    # The local volumes of all nodes. Releasing a binding can separate any service from its data.
     ("GET", "/swarmd/volumes"): _read("volume-list"),
     ("GET", "/swarmd/volumes/{id}"): _read("volume-inspect"),
     ("POST", "/swarmd/volumes/{id}/release"): _admin("volume-release"),
     ("DELETE", "/swarmd/volumes/{id}"): _admin("volume-remove"),
     ("POST", "/swarmd/volumes/{id}/move"): _admin("volume-move"),
     ("GET", "/swarmd/transfers/{id}"): _read("volume-move-inspect"),
-    # These two count as a shell in a service that has the volume, which their routes check.
+    # These two routes check that the caller may open a shell in a service that mounts the volume.
     ("POST", "/swarmd/volumes/{id}/export"): _deploy("volume-export", streams=True),
     ("POST", "/swarmd/volumes/{id}/import"): _deploy("volume-import", streams=True),
     # Tasks
@@ -180,7 +181,7 @@ _ENGINE_CHANGE = _admin("engine-change")
 def rule_of(request: web.Request) -> Rule:
     """Return the row of the route that the router has chosen for `request`.
 
-    The path is not read a second time, so no spelling of it can get one route the row of another.
+    The path is not parsed again, so an unusual spelling cannot select the rule of another route.
     """
     resource = request.match_info.route.resource
     path = "" if resource is None else resource.canonical.removeprefix("/v{version}")

@@ -180,7 +180,8 @@ class _Repository:
             ) as response:
                 self._check(str(response.url))
                 challenges = response.headers.getall("WWW-Authenticate", [])
-                # The target of a redirect may not name a realm: that would get the login.
+                # The target of a redirect may not name an authentication realm, which would receive
+                # the credentials.
                 is_own = response.url.origin() == (*response.history, response)[0].url.origin()
                 if response.status != 401 or attempt == 2 or not challenges or not is_own:
                     return response.status, response.content_type, await _body(response)

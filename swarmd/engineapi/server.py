@@ -43,7 +43,7 @@ class APIServer:
         group: str = "docker",
         tcp: Sequence[TcpListen] = (),
     ) -> None:
-        """`listeners` are unix sockets that listen already, with who their clients are.
+        """`listeners` are unix sockets that already listen, each with the identity of its clients.
 
         Their files are left alone.
         """
@@ -74,7 +74,8 @@ class APIServer:
                 await listen_unix(stack, limited(web_server, most, most), path, BACKLOG_MAX)
                 _set_group(path, self._group)
             for listener, principal in self._listeners.items():
-                # A limit of their own: tasks must not crowd out the operator.
+                # These sockets have a separate limit, so that tasks cannot use up the operator's
+                # connections.
                 factory, loop = (
                     limited(acting_as(web_server, principal), most // 2, most // 2),
                     asyncio.get_running_loop(),

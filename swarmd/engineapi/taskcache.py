@@ -22,7 +22,7 @@ from swarmd.engineapi.convert.task import task_json
 # recently is dropped.
 TEXTS_MAX = 20_000
 
-# Tasks that are converted before other work of the manager has its turn: some 10 ms.
+# Tasks to convert before yielding to the event loop. They take about 10 ms.
 TASKS_PER_ITERATION = 200
 
 _State: TypeAlias = tuple[str, int, int, int, tuple[int, int]]

@@ -1,4 +1,4 @@
-"""Texts of the stock engine that clients and scripts match on (moby daemon/cluster/errors.go)."""
+"""Docker Engine's texts, which clients and scripts match on (moby daemon/cluster/errors.go)."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ SPEC_NAME = 'swarm spec must be named "default"'
 LEAVE_MANAGER = (
     "You are attempting to leave the swarm on a node that is participating as a manager. "
 )
-# The trailing space is in the stock text.
+# Docker Engine's text has the trailing space too.
 LEAVE_LAST_MANAGER = (
     "Removing the last manager erases all current state of the swarm. "
     "Use `--force` to ignore this message. "

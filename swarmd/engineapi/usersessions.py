@@ -1,8 +1,8 @@
 """Keeps the users of this node's connections up to date, and ends the connections of revoked ones.
 
-What the leader has said about a user counts for `LEASE_SECONDS` from the moment it was asked. A
-change of a user waits as long before it responds. So it holds on every manager by then, also on
-one that is cut off, and yet a request need not ask the leader.
+The leader's response about a user is cached for `LEASE_SECONDS`, counted from the time of the
+request. A request that changes a user waits equally long before it responds. By then the change is
+in effect on every manager, even a partitioned one, although most requests never ask the leader.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ logger = logging.getLogger("engineapi")
 
 LEASE_SECONDS = 1.0
 REFRESH_SECONDS = LEASE_SECONDS / 2
-# Maximum seconds that open connections last without word from a leader: enough for an election.
-# They take no new request in this time.
+# Maximum seconds that connections stay open without a response from a leader, which is enough for
+# an election. They accept no new requests during that time.
 UNCONFIRMED_SECONDS_MAX = 10.0
 # Users that are looked up at the leader at a time. Each request of a revoked user needs that.
 LOOKUPS_MAX = 4

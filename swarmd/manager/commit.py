@@ -37,7 +37,7 @@ from swarmd.manager.raft.node import (
 
 T = TypeVar("T")
 
-# Maximum size in bytes of what precedes the actions of an entry: the request's number.
+# Maximum size in bytes of the request number, which precedes the actions of an entry.
 _ENTRY_FRAME_BYTES = 16
 
 # Maximum seconds to wait for more callers before an entry is begun. The wait normally depends on
@@ -106,7 +106,7 @@ class _Batch(Struct):
 
 
 class LoopWrites:
-    """Writes to the store for control loops: as `Committer`, but with a queue of their own."""
+    """A writer for control loops. It works like `Committer`, but uses a separate queue."""
 
     def __init__(self, enqueue: Callable[[Callable[[Transaction], Any], bool], Any]) -> None:
         self._enqueue = enqueue
@@ -132,7 +132,7 @@ class Committer:
         self._loops_first = True
         self.for_loops = LoopWrites(self._enqueue)
         """The writer for control loops, which has a queue of its own."""
-        self._batch: _Batch | None = None  # the one being committed
+        self._batch: _Batch | None = None  # the batch that is being committed
         self._scheduled = False
         self._gathering: asyncio.TimerHandle | None = None
         # When the last entry was proposed, and the seconds until it was committed. `_expected` is
@@ -170,8 +170,8 @@ class Committer:
     def _schedule(self, loop: asyncio.AbstractEventLoop) -> None:
         """Let the next batch begin soon, unless one is being committed.
 
-        If `_gather` waits for more callers, the batch begins as soon as all that it expects have
-        queued a change.
+        If `_gather` is waiting for more callers, the batch begins as soon as all expected callers
+        have queued a change.
         """
         if self._batch is not None:
             return

@@ -204,7 +204,7 @@ class Manager:
         """Return the role whose limits apply to a certificate with the role `shown`; "" if removed.
 
         A leader that was promoted recently needs a manager's limits to send its log. Until that has
-        arrived this manager knows no leader, and so takes no node for a former manager.
+        arrived this manager knows no leader, and so does not treat any node as a former manager.
         """
         if self._authorizer.is_blacklisted(node_id):
             return ""
@@ -496,7 +496,7 @@ class Manager:
     async def _lead_when_elected(self) -> None:
         with changes(self.raft.subscribe) as changed:
             # A leader without a quorum fails at once, again and again, until Raft makes it step
-            # down. Only the first attempt is worth a line.
+            # down. Only the first attempt is logged.
             level = logging.INFO
             while True:
                 changed.clear()

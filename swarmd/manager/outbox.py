@@ -17,7 +17,7 @@ M = TypeVar("M", bound=Message)
 class Outbox(Generic[M]):
     """The messages that wait for one reader.
 
-    While there are too many, those who send them have to wait.
+    Senders wait while the queue is full.
     """
 
     def __init__(self) -> None:

@@ -4,7 +4,8 @@ The manager port checks a caller only when a call begins. But a stream, such as 
 logs, lasts as long as its connection. It may be open on another manager than the one that removes
 the node.
 
-The end of a root rotation is reported to the port here, too, before any call can read its result.
+This module also reports the end of a root rotation to the listener, before any call can see the new
+root.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _WORKER = api.NodeRole.WORKER
 
 
 class Removals:
-    """Ends all streams of removed nodes, and the streams for managers only of demoted nodes.
+    """Ends all streams of removed nodes, and the manager-only streams of demoted nodes.
 
     It begins when `follow` is called.
     """
@@ -69,8 +70,8 @@ class Removals:
 
         error = PermissionDenied(f"Permission denied: node {node_id} {reason}")
         self._server.end_streams(is_from_node, error)
-        # A manager can claim to forward for any node, so these streams end, too. They get no
-        # rejection: a node that really is behind one must try another manager.
+        # A manager can claim to forward for any node, so these streams end, too. They end without a
+        # rejection, so that a node whose call really was forwarded tries another manager.
         self._server.end_streams(lambda method, peer: peer.forwarded_by == node_id)
 
 

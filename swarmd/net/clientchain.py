@@ -29,18 +29,19 @@ CHAIN_BYTES_MAX = 10 * 1024
 PARTS_MAX = 64
 # Maximum bytes of a client's first message. A browser's has about 2 KiB.
 HELLO_BYTES_MAX = 6 * 1024
-# So many encrypted bytes pass unread. A client without a certificate sends no more, and no key that
-# takes long to read fits in.
+# This many encrypted bytes are passed on unchecked. A client without a certificate sends no more,
+# and a key that is slow to parse does not fit into them.
 _HARMLESS_BYTES = 100
 
-# Numbers in TLS: of records, and of messages of the handshake.
+# TLS record types and handshake message types.
 _HANDSHAKE, _ENCRYPTED = 22, 23
 _HELLO, _CERTIFICATE, _KEY_EXCHANGE, _FINISHED, _COMPRESSED_CERTIFICATE = 1, 11, 16, 20, 25
 # The option SSL_OP_NO_RX_CERTIFICATE_COMPRESSION of OpenSSL 3.2 and later, which Python does not
 # name. Without it a client may compress its certificates, and they could not be checked here.
 _NO_COMPRESSED_CERTIFICATES = 1 << 33
-# Begins the object identifiers of all kinds of field (1.2.840.10045.1). Only the description of a
-# curve names one. It has no other encoding, so the certificates need not be parsed.
+# The common prefix of the object identifiers of elliptic-curve field types (1.2.840.10045.1). It
+# occurs only in explicit curve parameters and has only one encoding, so the certificates need not
+# be parsed.
 _FIELD_TYPE = bytes.fromhex("2a8648ce3d01")
 # A line of the key log: the client's secret in TLS 1.3, or the last secret of TLS 1.2.
 _SECRET = re.compile(rb"^(CLIENT_HANDSHAKE_TRAFFIC_SECRET|CLIENT_RANDOM) \w+ (\w+)$", re.M)
@@ -120,7 +121,7 @@ class ChainCheck:
             return
         data = self._records + data
         while data and not self._over:
-            if data[0] & 0x80:  # OpenSSL would find the records elsewhere than we do
+            if data[0] & 0x80:  # an SSLv2 header, which OpenSSL would frame differently
                 raise ChainRejected(Fault.SSL2_GREETING)
             end = record_size(data)
             if len(data) < end:

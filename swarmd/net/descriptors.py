@@ -18,7 +18,7 @@ HANDSHAKES = 1 / 32
 ANONYMOUS = 1 / 32
 """Connections to port 2377 without a certificate."""
 WORKERS = 3 / 4
-"""Connections to port 2377 with a worker's certificate. After its handshake each takes three."""
+"""Connections to port 2377 with a worker's certificate. Each uses three descriptors."""
 MANAGERS = 1 / 32
 """Connections to port 2377 with a manager's certificate."""
 REST = 1 / 16

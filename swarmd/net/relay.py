@@ -22,7 +22,7 @@ class PrivateSocket:
     """
 
     def __init__(self, bind: Callable[[str], object]) -> None:
-        """`bind` must bind the socket to the path that it gets. Raises `OSError`."""
+        """`bind` must bind the socket to the given path. Raises `OSError`."""
         with _private_directory() as directory:
             parent = os.open(directory, os.O_PATH | os.O_CLOEXEC)
             try:
@@ -56,7 +56,7 @@ class Relay(TransportConnection):
 
     def __init__(self, tls: TlsConnection) -> None:
         super().__init__()
-        # Already now: uvloop may deliver data before it calls `connection_made`.
+        # Do this early, because uvloop may deliver data before it calls `connection_made`.
         self.handler = self._tls = tls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

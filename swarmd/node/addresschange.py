@@ -50,7 +50,7 @@ def disconnected_nodes(manager: Manager, node_id: str) -> list[str]:
 async def follow_address(
     manager: Manager, moved: Callable[[], None], settled: Callable[[], Awaitable[None]]
 ) -> None:
-    """Call `moved` whenever the other managers get to know this one by another address.
+    """Call `moved` whenever this manager's address in the member list changes.
 
     Call `settled` at the start and after each change, unless this manager still has to request
     another address. Runs until cancelled.

@@ -1,4 +1,4 @@
-"""The node as its agent sees it: it picks the manager of a session, and takes what that says."""
+"""The node as its agent sees it: picks the manager for each session, and handles its messages."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ RETURN_BACKOFF = Backoff(base_seconds=5.0, cap_seconds=300.0)
 
 
 def client_of(manager: Manager | None) -> RpcClient | None:
-    """Return the client of this node's manager, if it serves. A removed one finds no leader."""
+    """Return the client of this node's manager, if that manager serves and was not removed."""
     if manager is None or manager.raft.leaving:
         return None
     return manager.client if manager.ready.is_set() else None

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class NodeCertificate:
-    """What this node shows to others and whom it trusts. A certificate is stored before its use."""
+    """This node's certificate and trusted roots. A new certificate is stored before it is used."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class NodeCertificate:
         self._on_renewed = on_renewed
         self.root_pem = keys.trusted_roots()
         self.demoted_early = False
-        """The last certificate was a worker's, and was turned down: it came before the removal."""
+        """True if a worker certificate was declined because the member was not removed yet."""
         self.identity = keys.identity()
         self._issued: IssuedCertificate | None = None
         self._renewer = Renewer(
@@ -82,7 +82,7 @@ class NodeCertificate:
         return chains.tls_info(self.root_pem, verified.issuer)
 
     def trust(self, root_pem: bytes) -> bool:
-        """Trust the cluster's new roots if they verify our own certificate; return whether so."""
+        """Trust the cluster's new roots if they verify this node's certificate. True if they do."""
         try:
             chains.verify(self.identity.pair.cert_pem, root_pem, self._clock.now())
             self._state.save_root(root_pem)
@@ -123,8 +123,8 @@ class NodeCertificate:
 
     def _write(self, issued: IssuedCertificate) -> None:
         # Write the root first. A newer root was accepted because it verifies the current
-        # certificate. The old root does not verify the new certificate, so a node that starts with
-        # those two is lost.
+        # certificate. The old root does not verify the new certificate, so a node could not start
+        # with that combination.
         if issued.root_pem != self.root_pem:
             self._state.save_root(issued.root_pem)
         # A worker's unlock key is empty, so that a demoted manager can open its key file.

@@ -23,9 +23,9 @@ class NodeDeps(Struct, frozen=True):
     clock: Clock
     entropy: Entropy
     dial: Dial
-    hostname: str  # empty: the name that the host has at each moment
+    hostname: str  # if empty, the host's current name is used
     engine: LocalEngine | None = None
-    # Makes what runs the tasks of this node.
+    # Creates the executor that runs this node's tasks.
     executor: Callable[[], Executor] | None = None
     tick_seconds: float = 1.0
     network: NodeNetwork | None = None

@@ -1,7 +1,8 @@
-"""Learns the ids and addresses of all managers, before this node asks one to make it a manager.
+"""Discovers the ids and addresses of all managers before this node joins the Raft group.
 
-That one may die or move after this node has become a member, and before its response arrives. Then
-the others may need this node's vote, so it must know them (decision 0022).
+The manager that handles the join may die or move after this node has become a member, and before
+its response arrives. Then the others may need this node's vote, so it must know them (decision
+0022).
 """
 
 from __future__ import annotations

@@ -264,7 +264,8 @@ class IdentityClient:
             except DeadlineExceeded:
                 chain = None
                 if connection.remote is None:  # our own manager may have been removed
-                    with contextlib.suppress(SwarmError):  # no other one: it is asked again
+                    # If there is no other manager, retry the same one.
+                    with contextlib.suppress(SwarmError):
                         await self._reopen(connection)
             except SwarmError as error:
                 # The request is still valid; only this connection is useless.

@@ -143,7 +143,7 @@ class KeyStore:
 
 @contextlib.contextmanager
 def _named(path: Path) -> Iterator[None]:
-    """Add the file's path to errors about damage. A wrong unlock key is no damage."""
+    """Add the file's path to errors about damage. A wrong unlock key is not damage."""
     try:
         yield
     except InvalidKEK:

@@ -28,10 +28,10 @@ class RoleState(Enum):
     # The member was removed and still votes, since the others may need that to elect a leader. The
     # agent's session is from before the removal, so it may have missed the demotion.
     LEAVING = auto()
-    LEAVING_RECONNECTED = auto()  # the same with a newer session, which is believed
+    LEAVING_RECONNECTED = auto()  # like LEAVING, but the session is newer than the removal
     REJOINING = auto()  # promoted again: the old member stops, then a new one joins
     AWAITING_ROLE = auto()  # the member has stopped; a demotion or a promotion is due
-    AWAITING_CERTIFICATE = auto()  # neither came, so a certificate was requested
+    AWAITING_CERTIFICATE = auto()  # no new role arrived, so a certificate was requested
     FAILED = auto()  # a starting node could not join: the membership ends with that error
 
 
@@ -40,14 +40,14 @@ class RoleEvent(Enum):
 
     WORKER_CERTIFICATE = auto()
     MANAGER_CERTIFICATE = auto()
-    MEMBER_REMOVED = auto()  # says the member's log, or its leader
-    MEMBER_KEPT = auto()  # the member does not, or no longer, take itself for removed
-    MEMBER_STOPPED = auto()  # it was removed, or the managers refuse to take it in
-    JOIN_FAILED = auto()  # for a reason that may pass
+    MEMBER_REMOVED = auto()  # according to the member's log or its leader
+    MEMBER_KEPT = auto()  # the member considers itself part of the Raft group
+    MEMBER_STOPPED = auto()  # the member was removed, or the managers refuse to admit it
+    JOIN_FAILED = auto()  # with an error that may be temporary
     DIALLED = auto()  # the agent connects for a new session
-    PROMOTED = auto()  # a session says that the node is a manager and shall be one
+    PROMOTED = auto()  # a session reports manager as both the current and the desired role
     NODE_REMOVED = auto()  # a manager says that the node was removed from the swarm
-    TIMEOUT = auto()  # the state has lasted as long as it may
+    TIMEOUT = auto()  # the state's timeout has expired
 
 
 class RoleAction(Enum):
@@ -60,9 +60,9 @@ class RoleAction(Enum):
 class Facts(NamedTuple):
     """The conditions at the time of an event. Some transitions depend on them."""
 
-    registered: bool  # the agent has had a session, so the node is of use without its manager
-    could_not_join: bool  # that ended the manager's last run
-    demoted_early: bool  # a worker's certificate was turned down: it came before the removal
+    registered: bool  # the agent has had a session, so the node can run tasks without its manager
+    could_not_join: bool  # the manager's last run ended because it could not join
+    demoted_early: bool  # a worker certificate was declined because it arrived before the removal
 
 
 class Transition(NamedTuple):

@@ -1,4 +1,4 @@
-"""One run of this node's manager, from the files on disk to what is left of them afterwards."""
+"""One run of this node's manager, from opening its files to cleaning them up."""
 
 from __future__ import annotations
 

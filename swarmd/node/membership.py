@@ -136,7 +136,7 @@ class Membership:
             if is_manager:
                 await manager_ready.wait()
                 if self.manager is not None and len(self.manager.members()) < 2:
-                    # The agent of the only manager cannot register before that leads.
+                    # A sole manager's agent cannot register until that manager is the leader.
                     await until(self.manager.leading, FIRST_ELECTION_SECONDS)
                 ready.set()
             tasks.spawn(host.agent.run(host.registered), "node-agent")
@@ -148,7 +148,7 @@ class Membership:
     async def run_lifecycle(self, ready: asyncio.Event) -> None:
         """Do what each state asks for; a part of `run`. Raises `CannotJoin` in state `FAILED`.
 
-        `ready` is set when the manager serves, or has found that it is no member.
+        `ready` is set when the manager serves, or has found that it is not a member.
         """
         if self._role is RoleState.MANAGER:
             await self._executor.run(self._state.remove_leftovers)

@@ -1,4 +1,4 @@
-"""What a manager knows that `swarmctl network check` compares with the gossip. No I/O."""
+"""Collects the stored state that `swarmctl network check` compares with gossip. No I/O."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarmd.worker.network.protocol import CheckRequest, ExpectedService
 def check_request(view: View, reference: str) -> CheckRequest:
     """Return the request for one network (a name or the start of an id), or with "" for all.
 
-    Raises `NotFound`, or `InvalidArgument` for a network that is no overlay.
+    Raises `NotFound`, or `InvalidArgument` for a network that is not an overlay network.
     """
     network = _find_network(view, reference) if reference else api.Network()
     nodes = {n.id: n for n in view.all(api.Node) if n.status.state == api.NodeStatus.State.READY}

@@ -1,4 +1,4 @@
-"""The process of the network service: found again, or started if this process may start it."""
+"""Finds the running process of the network service, or starts one if that is permitted."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _MNT_DETACH, _UMOUNT_NOFOLLOW = 2, 8
 
 
 class ServiceProcess:
-    """The network service of one run directory. It is no child that ends with swarmd."""
+    """The network service of one run directory. Its process outlives swarmd."""
 
     def __init__(self, run_dir: Path) -> None:
         self._run_dir = run_dir.absolute()
@@ -106,7 +106,8 @@ class ServiceProcess:
     def _spawn(self) -> subprocess.Popen[bytes]:
         log.info("starting the network service")
         try:
-            # It shares our log, unless that is a pipe, whose reader would wait for it for ever.
+            # The service shares this process's log, unless that is a pipe. A pipe's reader would
+            # wait until the service exits.
             piped = stat.S_ISFIFO(os.fstat(2).st_mode)
             with open(self._run_dir / "net.log" if piped else os.devnull, "wb") as file:
                 return subprocess.Popen(

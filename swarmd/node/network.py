@@ -103,7 +103,7 @@ class NodeNetwork:
         self.node = api.Node()
         self._agent: Agent | None = None
         self.status: DataplaneStatus | None = None
-        """What the service said last; None while it is away."""
+        """The network service's last status, or None while it is unavailable."""
         self._keys: Sequence[api.EncryptionKey] = ()
         self._managers: tuple[IPv4Address, ...] = ()
         self._allocations = Allocations()

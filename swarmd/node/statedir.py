@@ -240,7 +240,8 @@ class StateDir:
     def forget(self) -> None:
         """Delete the whole state, settings first.
 
-        If a crash interrupts this, the next start does not take the rest for a node's state.
+        If a crash interrupts this, the next start does not mistake the remaining files for a node's
+        state.
         """
         for path in (self.settings_path, self.remotes_path, self.key_path):
             path.unlink(missing_ok=True)

@@ -21,7 +21,7 @@ FILES_KEPT_MAX = 64
 
 
 class StaticFile(NamedTuple):
-    """A file's content, plain and compressed, and the tag by which browsers ask if it changed."""
+    """A file's content, plain and compressed, and its ETag."""
 
     content_type: str
     tag: str

@@ -29,14 +29,14 @@ from swarmd.gocompat.times import parse_time
 Task = dict[str, Any]
 POLL_SECONDS = 0.2
 MONITOR = 5 * SECOND  # monitoring period of a service without its own
-# A slot counts as given up when it has had no successor for so long. A manager may need a moment to
-# begin an update, or to fill a slot again.
+# A slot counts as given up when it has had no successor for this long. A manager may need a moment
+# to begin an update, or to fill a slot again.
 GIVEN_UP_SECONDS = 2.0
 # A global service that has had no task for this long is assumed to fit no node.
 NO_NODE_SECONDS = 10.0
 # The error of a task that a manager took from its node. It is not a failure of the task.
 DISPLACED = "assigned node no longer meets constraints"
-MAX_PROGRESS_LINES = 20  # one for each task; of more tasks only the number is shown
+MAX_PROGRESS_LINES = 20  # one line per task; with more tasks, only their number is shown
 MAX_ERROR_CHARS = 75
 _ORDER = {
     state: place
@@ -330,7 +330,7 @@ class _Convergence:
         if self._updated(service, status):
             self._check_tolerated_failures(service)
             return True
-        # Stock managers never call the rollback of a job complete.
+        # Docker Engine managers never mark the rollback of a job as complete.
         updating = not job and status.get("State") in ("updating", "rollback_started")
         monitor = (service["Spec"].get("UpdateConfig") or {}).get("Monitor") or MONITOR
         if self.since is not None and now - self.since >= monitor / SECOND and not updating:
@@ -450,7 +450,8 @@ class _Convergence:
     def _has_ended(self, service: Task, up_to_date: list[Task]) -> bool:
         """Raise `CliError` if a slot or node was given up after a failure.
 
-        Returns True for a service whose tasks all run, or have finished well and stay so.
+        Returns True if all tasks of the service run, or have exited successfully and will not be
+        restarted.
         """
         ids = {task.get("ID") for task in up_to_date}
         tasks = _of_this_run(service, self._tasks(service))
@@ -459,7 +460,7 @@ class _Convergence:
         wanted = [task for task in tasks if _is_wanted(task)]
         replicas = (mode.get("Replicated") or {}).get("Replicas")
         if replicas is not None and len(wanted) >= replicas:
-            return False  # stock managers keep the history of slots that are gone
+            return False  # Docker Engine managers keep the history of slots that are gone
         if "Global" in mode:
             last = [task for task in last if _ended_by_itself(task)]
         if failed := [task for task in last if _state(task) != "complete"]:

@@ -83,8 +83,8 @@ PID, IPC = _mode("pid"), _mode("ipc")
 def set_privileges(task: Spec, privileges: Mapping[str, Any]) -> None:
     """Add `privileges` to a TaskTemplate, in the form of `labels.privileges_of`.
 
-    An empty value removes one. Constraints are set so that stock leaders, too, choose only nodes
-    that allow all that the task then has. Raises ValueError if it has an invalid label.
+    An empty value removes one. Constraints are set so that Docker Engine leaders, too, choose only
+    nodes that allow all that the task then has. Raises ValueError if it has an invalid label.
     """
     container = task["ContainerSpec"]
     replaced = {f"swarmd.{name}" for name in privileges}

@@ -209,8 +209,8 @@ def _health(options: Options, container: Spec) -> None:
 def _capabilities(options: Options, container: Spec) -> None:
     """Apply `--cap-add` and `--cap-drop`.
 
-    If the service drops a capability, `--cap-add` only ends that, and does not add it. The same
-    holds the other way round.
+    If the service drops a capability, `--cap-add` only removes it from the drop list. Likewise,
+    `--cap-drop` of an added capability only removes it from the add list.
     """
     lists = {
         field: {spec.capability(name) for name in container.get(field) or []}

@@ -15,8 +15,8 @@ import pyrage
 from swarmd.base.archive.errors import ArchiveError
 
 _AGE_PREFIX = b"age-encryption.org/"
-# age refuses a file that would take this machine too long. It estimates that from a sample of a few
-# milliseconds, which one pause on a busy machine spoils.
+# age refuses a file if it estimates that decryption would take too long. The estimate is based on a
+# sample of a few milliseconds, so one pause on a busy machine can make it far too high.
 _DECRYPT_ATTEMPTS = 5
 
 

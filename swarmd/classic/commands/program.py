@@ -27,7 +27,7 @@ _SWARM_MODE_COMMANDS = [
 
 
 class _Program(GoGroup):
-    """Names `swarmctl` to those who type a command of swarm mode."""
+    """The root command. It suggests `swarmctl` if the user types a swarm-mode command."""
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in _SWARM_MODE_COMMANDS:

@@ -133,7 +133,7 @@ class HubClient:
             raise SwarmError(f"Failed to decode response: {error}") from error
         if not isinstance(found, list) or not all(isinstance(item, str) for item in found):
             raise SwarmError("Failed to decode response: not a list of addresses")
-        # Skip registered texts that are no address, so that they do not hide the other members.
+        # Skip registered texts that are not addresses, so that they do not hide the other members.
         usable = [address for address in found[:ENTRIES_MAX] if is_address(address)]
         if len(usable) < len(found):
             log.warning("left out %d entries of the discovery service", len(found) - len(usable))
@@ -142,7 +142,8 @@ class HubClient:
     async def register(self, token: str, address: str, ttl_seconds: int) -> None:
         """Register `address` as a member of the cluster with this token, for `ttl_seconds`.
 
-        Raises `SwarmError`, also for a response with an error status, which stock clients ignore.
+        Raises `SwarmError`, also for a response with an error status, which Swarm v1's clients
+        ignore.
         """
         target = f"/clusters/{quote(token)}?ttl={ttl_seconds}"
         head, data = await self._call("POST", target, address.encode(), "application/json")

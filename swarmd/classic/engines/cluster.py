@@ -158,7 +158,7 @@ class Cluster:
         return [by_id[node.id] for node in self.scheduler.select(config, self.nodes())]
 
     def any_engine(self) -> Engine:
-        """Return a healthy engine, for a request that every engine can respond. Raises `NoNode`."""
+        """Return a healthy engine, for a request that every engine can handle. Raises `NoNode`."""
         return self.select(ContainerConfig({}))[0]
 
     # Events

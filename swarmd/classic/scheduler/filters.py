@@ -116,7 +116,7 @@ def _with_slots(config: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
 def _has_slot(node: Node) -> bool:
     try:
         slots = int(node.labels["containerslots"])
-    except (KeyError, ValueError):  # A missing label, or one that is no number, sets no limit.
+    except (KeyError, ValueError):  # A missing or non-numeric label sets no limit.
         return True
     return len(node.containers) < slots
 

@@ -17,7 +17,7 @@ EPHEMERAL_LABEL = "swarmd.ephemeral"  # how long the node may be away: 600s, 10m
 # Minimum seconds that a new node has to register before it is removed. An external CA may be slow.
 # The reason why a host name was refused is shown for as long.
 REGISTRATION_SECONDS = 300
-# Maximum characters of a refused host name that are shown. Longer names are no host names.
+# Maximum characters of a refused host name that are shown. Longer names are not valid host names.
 HOSTNAME_MAX = 253
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600}
@@ -62,7 +62,7 @@ def absence_allowed(node: api.Node) -> int | None:
     """
     labels = node.spec.annotations.labels
     if not (EPHEMERAL_LABEL in labels or HOSTNAME_LABEL in labels):
-        return None  # most nodes: a planner asks this of all of them
+        return None  # the common case, which must be fast
     if api.NodeRole.MANAGER in (node.role, node.spec.desired_role):
         return None
     found = _DURATION.fullmatch(labels.get(EPHEMERAL_LABEL, ""))

@@ -233,7 +233,7 @@ def _claims_of(obj: Object) -> _Claims:
             return _NOTHING
 
 
-@lru_cache(maxsize=1024)  # each change of a node asks
+@lru_cache(maxsize=1024)  # called for every change of a node
 def _hosts(text: str) -> tuple[Block, ...]:
     address = parse_address(text) if text else None
     if address is None:

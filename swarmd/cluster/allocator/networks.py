@@ -100,7 +100,7 @@ def _fill_ipam(draft: api.Network, reservations: Reservations, pools: AddressPoo
     name = draft.spec.ipam.driver.name or DEFAULT_IPAM
     if name != DEFAULT_IPAM:
         raise CannotAllocate(f"could not resolve IPAM driver {name}")
-    # What a former leader has allocated in part comes before the operator's spec.
+    # A former leader's partial allocation takes precedence over the operator's spec.
     source = draft.ipam if draft.HasField("ipam") else draft.spec.ipam
     configs = [edit_config(config) for config in source.configs]
     if not configs:

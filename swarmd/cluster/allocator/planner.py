@@ -46,7 +46,8 @@ RETRY_SECONDS = 300.0
 # Maximum bytes of an object, so that it fits into an entry of the log. A larger one gets no
 # addresses.
 OBJECT_BYTES_MAX = ENTRY_BYTES_MAX - 512
-# A task also needs space for its node's reports, or it would run without ever being seen to.
+# A task also needs space for its node's status reports. Otherwise it could run without ever being
+# reported as running.
 TASK_BYTES_MAX = BATCH_BYTES_MAX - (32 << 10)
 
 
@@ -247,7 +248,7 @@ class Allocator(Planner):
             if not errors.keys().isdisjoint(used):
                 capacity = CHANGES_PER_PLAN_MAX - len(changes)
                 changes += map(Update, islice(explain_waiting(view, id, errors), capacity))
-            # What this plan takes or writes may never be stored. Then the node is looked at again.
+            # This plan's changes may never be committed. In that case the node is checked again.
             provisional = bool(changes) or reservations.mark() > 0
             if not (errors and provisional):
                 del self._affected_nodes[id]
@@ -351,7 +352,7 @@ _CONCERNED = (api.Network, api.Node, api.Task, api.Service)
 def _needs_plan(event: Event) -> bool:
     """True when an event changes the addresses that an object has or needs.
 
-    A wrong True costs time, a wrong False loses an address.
+    A false positive only costs time, but a false negative loses an address.
     """
     new, old = event.object, event.old
     if not isinstance(new, _CONCERNED):

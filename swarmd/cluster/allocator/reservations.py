@@ -63,8 +63,9 @@ class Reservations:
     def cursors(self, failures: Mapping[str, str]) -> Cursors:
         """Return what the allocator remembers for its next plan.
 
-        That is where the searches for free subnets, addresses, ids and ports go on. It is also
-        `failures`: the reason for each object without an address, so that it is logged only once.
+        The result has the positions at which the searches for free subnets, addresses, ids and
+        ports continue. It also has `failures`: the reason for each object without an address, so
+        that it is logged only once.
         """
         positions, recent = self._positions, self._recent
         if len(recent) > RECENT_MAX:
@@ -218,7 +219,7 @@ class Reservations:
         return size - sum(map(len, taken))
 
     def mark(self) -> int:
-        """Return a number that stands for everything taken so far. `undo_to` can go back to it."""
+        """Return a savepoint for the reservations made so far. `undo_to` rolls back to it."""
         return len(self._undo)
 
     def undo_to(self, mark: int) -> None:

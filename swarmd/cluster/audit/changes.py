@@ -122,7 +122,7 @@ def _settings(new: api.ClusterSpec, old: api.ClusterSpec) -> Iterator[str]:
             value = getattr(values, field.name)
             if field.name.startswith("signing_ca_") and not value:
                 continue  # clients do not get these fields, and so write them back empty
-            # `ca --rotate` also counts up `force_rotate`; it has entries of its own.
+            # `ca --rotate` also increments `force_rotate`; it has entries of its own.
             if value != getattr(previous, field.name) and field.name != "force_rotate":
                 name = _OPTIONS.get(field.name, field.name.replace("_", "-"))
                 yield f"{name}={shown}" if (shown := _shown(value)) else name

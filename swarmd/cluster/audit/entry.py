@@ -14,7 +14,7 @@ LOG_GAP = "log-gap"  # entries before this one may be missing
 # one cannot displace those of another.
 SWARM_LOG = "swarm"  # changes of the store, and refused joins; only on managers
 REQUEST_LOG = "requests"  # REST requests that had, or may have had, an effect
-REFUSAL_LOG = "refusals"  # REST requests that had none
+REFUSAL_LOG = "refusals"  # REST requests that had no effect
 
 
 class Entry(Struct, frozen=True):

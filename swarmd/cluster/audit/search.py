@@ -1,7 +1,8 @@
 """Finds entries in one node's logs (`search`), and makes one list of those of several (`merge`).
 
-A change of nodes, tokens or settings is in the `SWARM_LOG` of every manager, and as a request in
-the `REQUEST_LOG` of one. All of these have the same change key, by which they become one entry.
+A change of nodes, tokens or settings appears in the `SWARM_LOG` of every manager, and in the
+`REQUEST_LOG` of the manager that received the request. These entries share a change key, which is
+used to merge them.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from swarmd.gocompat.times import parse_time
 
 # Maximum entries of one log in one response. Three times as many fit into a gRPC message.
 ENTRIES_MAX = 1000
-# Shorter texts are not taken for the beginning of an id: `db` would fit one container in 256.
+# Shorter texts are not treated as id prefixes: `db` would match one container in 256.
 ID_PREFIX_MIN = 5
 
 _SERVICE_CHANGES = ("service-create", "service-update")
@@ -153,7 +154,7 @@ def search(
     change keys whose entries are added whatever the query says. `position` is set only if the
     result is `truncated`.
     """
-    # The lines of `SWARM_LOG` do not contain all that `read_record` tells about them.
+    # `read_record` adds fields to the entries of `SWARM_LOG` that are not in the raw lines.
     lines = (
         (line for data in files for line in _ordered(data, query))
         if log == SWARM_LOG
@@ -232,7 +233,7 @@ def _is_from_leader(record: Record) -> bool:
 
 
 def _attributed(change: Record, request: Record) -> Record:
-    """Return an entry of `SWARM_LOG` with what only the request that caused it tells."""
+    """Return an entry of `SWARM_LOG`, completed with details of the request that caused it."""
     if change.action == "swarm-begin":
         return replace(request, id=change.id, time=change.time)
     return replace(

@@ -226,7 +226,8 @@ def csr_public_key(csr_pem: bytes) -> keys.PublicKey:
         raise InvalidCSR(_csr_error(9300, "not a csr"))
     try:
         request: Any = x509.load_der_x509_csr(blocks[0].der)  # its type lacks the next attribute
-        # Not any key: reading one for Diffie-Hellman tests its prime, which can take a minute.
+        # Restrict the key types: loading a Diffie-Hellman key tests its prime, which can take a
+        # minute.
         if request.public_key_algorithm_oid not in _KEY_ALGORITHMS:
             raise InvalidCSR(_csr_error(9300, "unsupported public key"))
         key = request.public_key()

@@ -1,7 +1,7 @@
-"""Starts a rebalance of the services that ask for it by a label, when a node has been back a while.
+"""Rebalances labelled services automatically after a node has been available for some time.
 
-For how long a node has been back is known only to the leader, so a new one starts to count anew.
-That can delay a rebalance, but not bring one forward.
+Only the leader's memory records how long a node has been available, so a new leader restarts the
+count. That can delay a rebalance, but never starts one early.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from swarmd.cluster.planning import (
 from swarmd.cluster.store import Event, View
 
 KEY = "cluster"
-# From its second outage on, each one doubles the time for which a node must be back, at most so
-# often. The outages are forgotten when it has been up for `STEADY_SECONDS`.
+# If a node goes down repeatedly, the wait doubles each time, up to this many times. The outages are
+# forgotten when the node has been up for `STEADY_SECONDS`.
 DOUBLINGS_MAX = 8
 STEADY_SECONDS = 86_400.0
-# Nodes that settle within so many seconds of each other share one rebalance.
+# Nodes that settle within this many seconds of each other share one rebalance.
 TOGETHER_SECONDS = 30.0
 
 _State = api.NodeStatus.State
 
 
 class _Presence(Struct, frozen=True):
-    """Since when a node takes tasks, in seconds of uptime, and how often it has been down."""
+    """The uptime in seconds at which a node became available, and how often it has been down."""
 
     since: float | None = None
     outages: int = 0
@@ -134,7 +134,7 @@ def _wait(view: View, service_id: str) -> float | None:
 
 
 def _facts(node: api.Node) -> tuple[bool, bool]:
-    """Return whether a node gets new tasks, and whether it has failed while it should."""
+    """Return whether a node accepts new tasks, and whether it is down although it is active."""
     active = takes_tasks(node)
     return active and node.status.state == _State.READY, active and node.status.state == _State.DOWN
 

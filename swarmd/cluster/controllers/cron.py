@@ -1,7 +1,8 @@
-"""Starts the runs of jobs, by the clock or on request, and records how they end.
+"""Starts the runs of jobs, on schedule or on request, and records how they end.
 
-A run begins with one transaction, which counts up the job's iteration and notes the time in its
-history. So no time gets two runs, whoever leads. The orchestrator creates the tasks.
+A run begins with one transaction, which increments the job's iteration and records the scheduled
+time in its history. So a run is never started twice, even if the leader changes. The orchestrator
+creates the tasks.
 """
 
 from __future__ import annotations
@@ -42,14 +43,14 @@ from swarmd.cluster.planning import (
 )
 from swarmd.cluster.store import Event, View, edit
 
-RUNS_KEPT = 10  # also the most that may overlap
+RUNS_KEPT = 10  # also the maximum number of overlapping runs
 SPANS_KEPT = 16
 ERROR_CHARACTERS_MAX = 300
-# A run that begins so late is still on time, whatever the schedule's limit for catching up.
+# A run that is at most this late counts as on time, regardless of the schedule's catch-up limit.
 ON_TIME_SECONDS = 10
 # An older request was left by a client that has given up.
 REQUEST_SECONDS_MAX = 60.0
-# A run in progress is looked at so often, since its end can also depend on nodes.
+# Interval for checking a run in progress, whose end can also depend on the state of nodes.
 CHECK_SECONDS = 30.0
 
 _State = api.TaskState
@@ -150,7 +151,10 @@ class _Job:
         return self.history.next_time(cron, self.history.cursor)
 
     def _handle(self, schedule: Schedule, due: float) -> None:
-        """Give all times from `due` until now their turn: one run, if one is not too long ago."""
+        """Handle all scheduled times from `due` until now.
+
+        Starts one run if a time is recent enough.
+        """
         oldest = self._now - max(schedule.catch_up_seconds, ON_TIME_SECONDS)
         since = max(self.history.cursor, oldest)
         time = self.history.next_time(schedule.cron, since)
@@ -176,7 +180,7 @@ class _Job:
         if overlap != REPLACE and running >= (RUNS_KEPT if overlap == ALLOW else 1):
             return False
         if self.service.job_status.job_iteration.index != self._iteration:
-            return False  # a request has met a scheduled run, which serves both
+            return False  # a scheduled run has just started, and also satisfies the request
         if overlap == REPLACE:
             runs = tuple(self._ended(r, REPLACED) if r.result == RUNNING else r for r in runs)
         self.service = edit(self.service)

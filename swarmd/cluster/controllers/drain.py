@@ -45,7 +45,7 @@ class Step(StrEnum):
 
 
 class TaskProgress(Struct, frozen=True):
-    """A task that a drain is not done with, and in plain words why."""
+    """A task that a drain has not finished moving, with the reason as a text for users."""
 
     task: api.Task
     step: Step

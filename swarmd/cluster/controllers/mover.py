@@ -1,4 +1,4 @@
-"""The planner that marks tasks for drains and rebalances, and removes marks that are done with.
+"""The planner that marks tasks for drains and rebalances, and removes marks of finished moves.
 
 The orchestrator replaces marked tasks (`orchestrator/moves.py`), and the scheduler places the
 replacements. See docs/reference/moves.md.
@@ -122,7 +122,7 @@ def _remove_marks(plan: MovePlan, service: ServiceMoves, rebalanced: Set[str]) -
 
 
 def _lasts_until_healthy(move: Move, node: api.Node | None) -> bool:
-    """True if a move whose old task has given way lasts until its slot is healthy.
+    """True if a move whose old task was replaced lasts until its slot is healthy.
 
     `node drain` waits for that even if the first replacement fails.
     """

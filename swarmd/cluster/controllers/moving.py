@@ -1,7 +1,8 @@
-"""What drains and rebalances share: the moves that a service has under way, and if one may begin.
+"""Shared logic of drains and rebalances: the moves in progress, and whether another may begin.
 
 A move lasts for as long as the old task has its mark, which is until the replacement is healthy and
-the service's update delay has passed. So the marks alone tell a new leader how far it is.
+the service's update delay has passed. So the marks alone tell a new leader the progress of each
+move.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from swarmd.cluster.scheduler.nodes import Occupancy
 from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import View, edit
 
-# Seconds between two looks for room, which the end of any task may free.
+# Seconds between checks for free capacity, which can appear whenever any task ends.
 RECHECK_SECONDS = 2.0
 
 _State = api.TaskState
@@ -51,7 +52,7 @@ class Move(Struct, frozen=True):
 
     @property
     def failure(self) -> str:
-        """Why the last replacement that has failed did; "" if none has."""
+        """The error of the most recent failed replacement, or "" if none has failed."""
         return last_failure(self.attempts)
 
 
@@ -92,12 +93,15 @@ class MovePlan:
 
     @cached_property
     def occupancy(self) -> Occupancy:
-        """The use of all nodes. Reading it costs as much as there are tasks."""
+        """The resource usage of all nodes. Computing it reads every task."""
         return Occupancy(self.view)
 
     @cached_property
     def awaits_nodes(self) -> bool:
-        """True while a new leader has not heard from all nodes, so that room seems to be scarce."""
+        """True until a new leader has heard from all nodes.
+
+        Until then, it underestimates capacity.
+        """
         unknown = api.NodeStatus.State.UNKNOWN
         return any(node.status.state == unknown for node in self.view.all(api.Node))
 
@@ -180,7 +184,7 @@ class ServiceMoves:
         return last.status.state == _State.COMPLETE and not any(map(is_wanted, tasks))
 
     def is_over(self, move: Move) -> bool:
-        """True if the old task of a move has given way, and the update delay has passed, too."""
+        """True if the old task of a move has been replaced, and the update delay has passed."""
         slot, now = move.old.slot, self._plan.now
         if self.has_completed(slot):
             return True
@@ -219,7 +223,7 @@ class ServiceMoves:
     def why_stays(self, task: api.Task) -> str:
         """Return why the state of its service's update forbids moving a task; "" if it does not.
 
-        A replacement gets the present spec, and that is for an update to try.
+        A replacement would get the current spec, which only an update may roll out.
         """
         state = self.service.update_status.state
         if state in updatestatus.UNDER_WAY:
@@ -250,8 +254,8 @@ class ServiceMoves:
     def busy(self) -> set[int]:
         """The slots that count against the service's parallelism.
 
-        Those are the ones that move. If a move stops a task first, they are also all others without
-        a healthy task, unless they find no node anyway.
+        All slots with a move count. If moves are stop-first, every other slot without a healthy
+        task counts too, unless its task cannot find a node anyway.
         """
         found = {move.old.slot for move in self.moves.values()}
         if not is_start_first(self.service):

@@ -1,7 +1,7 @@
 """Rebalances: which tasks are marked next so that services get the scheduler's spread.
 
-The moves are computed anew for each step, from where the tasks are by then. A rebalance marks each
-slot at most once, and fails when a replacement does or nothing has moved for long. So it ends.
+The moves are recomputed at each step from the current placement. A rebalance always ends: it marks
+each slot at most once, and fails if a replacement fails or if nothing has moved for a long time.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from swarmd.cluster.scheduler.balance import Placement, Relocation, plan_moves
 from swarmd.cluster.scheduler.successors import uses_node
 from swarmd.cluster.store import View
 
-# A rebalance fails if no move has begun or ended for so many seconds beyond the update delay.
+# A rebalance fails if no move has begun or ended for this many seconds beyond the update delay.
 STALL_SECONDS = 900.0
 
 _Mount = api.Mount.Type
@@ -136,7 +136,7 @@ def _is_due(service: ServiceMoves, request: Rebalance) -> bool:
 
 
 def _observed(plan: MovePlan, service: ServiceMoves, request: Rebalance) -> Rebalance:
-    """Return a rebalance with the moves that have succeeded, or as failed."""
+    """Return the rebalance updated with its completed moves, or marked as failed."""
     if reason := _why_skipped(service, request.force):
         return replace(request, state=RebalanceState.COMPLETED, message=reason, left=0)
     moved, tried = set(request.moved), set(request.tried)
@@ -201,7 +201,7 @@ def _step(
     request: Rebalance,
     planned: Sequence[Relocation] | None,
 ) -> None:
-    """Begin those of the `planned` moves that may, and store how far the rebalance is."""
+    """Begin the `planned` moves that are allowed now, and store the rebalance's progress."""
     begun: list[Relocation] = []
     if planned is not None:
         for move in planned:

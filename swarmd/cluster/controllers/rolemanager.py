@@ -1,4 +1,4 @@
-"""Makes a node's role equal to its desired role, and removes Raft members that are no managers.
+"""Makes a node's role equal to its desired role, and removes the Raft members of non-managers.
 
 Works as in a SwarmKit manager. A promotion is written immediately; the node then renews its
 certificate and joins. A demotion first removes the member from Raft, if the others keep a quorum,
@@ -40,7 +40,7 @@ class TransferLeadership(Effect, frozen=True):
 
 
 class RoleManager(Planner):
-    """Writes `Node.role`, and removes the Raft members of nodes that are no managers.
+    """Writes `Node.role`, and removes the Raft members of nodes that are not managers.
 
     It plans one node at a time: a key is a node id. `members` returns the current Raft members.
     They are not in the store, so no event tells of a change. The code that creates this planner

@@ -80,7 +80,7 @@ def issued(node: api.Node, certificate: bytes) -> api.Node:
 
 
 def failed(node: api.Node, reason: str) -> api.Node:
-    """Return a copy of the node, with its certificate request marked as failed for ever.
+    """Return a copy of the node, with its certificate request marked as failed permanently.
 
     `reason` says why, for operators.
     """

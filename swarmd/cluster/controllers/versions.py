@@ -19,8 +19,8 @@ from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Delete, Key, Plan, PlanContext, Planner
 from swarmd.cluster.store import Event, View
 
-# For so long a version must be unused. `docker stack rm` lists a stack's secrets, removes its
-# services, and then fails if one of the secrets is gone.
+# How long a version must be unused before it is deleted. `docker stack rm` lists a stack's secrets,
+# removes its services, and then fails if one of the secrets is gone.
 UNUSED_SECONDS = 15.0
 ALL: Key = ""
 _NUMBER = re.compile(r"\.v(\d{1,20})$", re.ASCII)
@@ -82,7 +82,7 @@ class VersionReaper(Planner):
 
 
 def _superseded(stored: Iterable[Payload]) -> Iterator[Payload]:
-    """Yield those that have a later version of the same stack.
+    """Yield the secrets or configs that have a later version in the same stack.
 
     It must be later by its number and by its creation: a clock may have been wrong, and the first
     name can be given to a new object.

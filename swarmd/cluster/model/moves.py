@@ -37,7 +37,7 @@ class Cause(StrEnum):
     """Why a task is marked."""
 
     DRAIN = "drain"
-    UNHEALTHY = "unhealthy"  # a drain, which does not wait for the replacement of such a task
+    UNHEALTHY = "unhealthy"  # a drain of an unhealthy task, which does not wait for the replacement
     REBALANCE = "rebalance"
     TIMEOUT = "timeout"  # of a drain: the task is stopped without waiting for a replacement
 
@@ -45,8 +45,8 @@ class Cause(StrEnum):
 class Mark(Struct, frozen=True):
     """The request to replace a task by one on another node.
 
-    `id` tells this request from earlier ones for the same task. `target` is the id of the node for
-    the replacement; if it is empty, the scheduler chooses.
+    `id` distinguishes this request from earlier ones for the same task. `target` is the id of the
+    node for the replacement; if it is empty, the scheduler chooses.
     """
 
     cause: Cause
@@ -166,7 +166,7 @@ def parse_auto_rebalance(labels: Mapping[str, str]) -> float | None:
 
 
 class RebalanceState(StrEnum):
-    """Whether a rebalance is at work, and how it has ended."""
+    """Whether a rebalance is running, or how it has ended."""
 
     RUNNING = "running"
     COMPLETED = "completed"
@@ -182,7 +182,7 @@ class Rebalance(Struct, frozen=True):
     force: bool = False
     """Whether tasks with data on their node move, too."""
     nodes: tuple[str, ...] | None = None
-    """In an automatic one: the ids of the only nodes that may get tasks."""
+    """For an automatic rebalance, the ids of the only nodes that may get tasks."""
     state: RebalanceState = RebalanceState.RUNNING
     message: str = ""
     tried: tuple[int, ...] = ()

@@ -5,8 +5,8 @@ from __future__ import annotations
 from swarmd import api
 
 DEFAULT_CLUSTER = "default"
-# Roles as node certificates name them. Managers' certificates are made out for `MANAGER_ROLE`
-# and `CA_ROLE` too, which clients verify (docs/reference/protocol.md#tls).
+# Roles as node certificates name them. Managers' certificates are issued for `MANAGER_ROLE` and
+# `CA_ROLE` too, which clients verify (docs/reference/protocol.md#tls).
 MANAGER_ROLE = "swarm-manager"
 WORKER_ROLE = "swarm-worker"
 CA_ROLE = "swarm-ca"

@@ -20,7 +20,7 @@ from swarmd.cluster.model.jobs import has_job_mode
 from swarmd.cluster.model.resourcekind import Reader, ResourceKind
 
 RUNNING, COMPLETE, FAILED, REPLACED = "running", "complete", "failed", "replaced"
-# Why a time had no run.
+# The reasons why a scheduled run was skipped.
 STILL_RUNNING = "the last run was still in progress"
 MISSED = "no swarmd manager was leading, or the clock was set forward"
 FORCE_LABEL = "force"  # of a request: it replaces a run in progress
@@ -42,12 +42,13 @@ class Run(Struct, frozen=True):
 
 
 class History(Struct, frozen=True):
-    """The last runs of a job, and which times of its schedule are done with."""
+    """The last runs of a job, and which of its scheduled times have been handled."""
 
     schedule: str = ""  # the expression and zone that `cursor` belongs to
     cursor: float = 0.0  # times up to here are past; it follows a clock that is set back
-    # Sorted, separate spans (first, last) whose times had their turn, and never get another.
-    # There are gaps where times were missed, so a clock that was far ahead blocks none in between.
+    # Sorted, disjoint spans (first, last) of scheduled times that were handled, and never run
+    # again. Missed times leave gaps, so a clock that was far ahead does not block the times in
+    # between.
     handled: tuple[tuple[float, float], ...] = ()
     runs: tuple[Run, ...] = ()  # the newest first
     skipped_at: float | None = None  # the last time that had no run
@@ -60,7 +61,7 @@ class History(Struct, frozen=True):
 
     @property
     def is_overrun(self) -> bool:
-        """Whether a run in progress has made a time be skipped, or has replaced one at its time."""
+        """Whether a run in progress has caused a skipped run, or has replaced an unfinished run."""
         if not self.running:
             return False
         newest, *before = self.runs
@@ -71,7 +72,8 @@ class History(Struct, frozen=True):
     def for_schedule(self, cron: Cron, service: api.Service) -> History:
         """Return this history with a cursor for `cron`, the present schedule of `service`.
 
-        That of a new schedule is the service's last change: earlier times are not made up for.
+        For a new schedule, the cursor is the service's last change, so earlier times are not caught
+        up.
         """
         name = f"{cron.expression} {cron.zone}"
         if self.schedule == name:
@@ -79,7 +81,7 @@ class History(Struct, frozen=True):
         return replace(self, schedule=name, cursor=seconds(service.meta.updated_at))
 
     def next_time(self, cron: Cron, after: float) -> float:
-        """Return the first time of `cron` later than `after` that has not had its turn."""
+        """Return the first time of `cron` later than `after` that has not been handled."""
         time = cron.next_after(after)
         for first, last in self.handled:
             if first <= time <= last:

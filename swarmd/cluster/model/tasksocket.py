@@ -27,7 +27,7 @@ def apply_socket_label(spec: api.ServiceSpec, stored: api.ServiceSpec | None = N
 
 
 def check_socket_label(spec: api.ServiceSpec) -> None:
-    """Raise `InvalidArgument` for near misses, which would leave the tasks with all rights."""
+    """Raise `InvalidArgument` for an almost correct label, which would give tasks all rights."""
     own, container = spec.annotations.labels, spec.task.container.labels
     expected = f"expected {SOCKET_LABEL}=viewer on the service (deploy.labels in a stack file)"
     derived = {LIMITED_SOCKET_LABEL} if SOCKET_LABEL in own else set()

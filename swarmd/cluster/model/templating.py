@@ -20,11 +20,13 @@ from swarmd.gocompat.template.functions import RESULT_MAX_CHARACTERS, TemplateFu
 from swarmd.gocompat.template.values import type_name
 
 Expand = Callable[[str], str]
-# For all templates of one spec, or all templated files of one task: some tenths of a second.
+# The budget for all templates of one spec, or all templated files of one task. It takes a few
+# tenths of a second to use up.
 STEPS_MAX = 200_000
 # For one spec on a manager, whose thread also sends Raft's heartbeats: about 10 ms.
 MANAGER_STEPS_MAX = 10_000
-# What templates may add to a container spec. The engine repeats it in every inspection.
+# The maximum size that templates may add to a container spec. The engine returns the spec in every
+# inspection.
 GROWTH_MAX_BYTES = 1 << 20
 _SERVICE = "struct { ID string; Name string; Labels map[string]string }"
 _NODE = "struct { ID string; Hostname string; Platform template.Platform }"
@@ -93,7 +95,8 @@ def expander(
             return template.run(values)
         except TemplateError as error:
             raise ExpandError(str(error)) from None
-        # Such as `printf "%c" -1`. All kinds: a StopIteration in a thread would never end its task.
+        # For example `printf "%c" -1`. Catch all exceptions, because a StopIteration raised in a
+        # thread would leave the awaiting task hanging.
         except Exception as error:
             raise ExpandError(f"template: expansion: {error}") from None
 

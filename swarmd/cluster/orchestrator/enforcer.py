@@ -54,7 +54,8 @@ class ConstraintEnforcer(Planner):
         if node is None or node.spec.availability != api.NodeSpec.Availability.ACTIVE:
             return Plan()
         if lacks_engine(node):
-            return Plan()  # until it answers again, its labels and generic resources are unknown
+            # The node's labels and generic resources are unknown until its engine responds.
+            return Plan()
         free = Free(node.description.resources)
         rejected = []
         for task in view.by(api.Task, "node", key):
@@ -76,7 +77,8 @@ def _is_checked(task: api.Task) -> bool:
 def _fits(task: api.Task, node: api.Node, view: View) -> bool:
     """Whether the node meets the current constraints of the task's service.
 
-    Until an update has ended, the task's own are enough: it is for the update to replace it.
+    During an update, it is enough that the node meets the task's own constraints, because the
+    update will replace the task.
     """
     service = view.get(api.Service, task.service_id) if task.service_id else None
     specs = [task.spec if service is None else service.spec.task]

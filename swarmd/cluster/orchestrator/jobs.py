@@ -42,7 +42,7 @@ def reconcile_replicated(changes: ServiceChanges, tasks: Sequence[api.Task]) -> 
 
 
 def _superseded(tasks: Sequence[api.Task]) -> list[api.Task]:
-    """Return the tasks that were given up with their node, once their replacements have completed.
+    """Return the tasks on lost nodes whose replacements have completed.
 
     Clients would wait for them, or count their slots twice if the node returns.
     """

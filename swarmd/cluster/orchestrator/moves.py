@@ -20,7 +20,8 @@ from swarmd.cluster.orchestrator.overlap import MoveOverlap
 from swarmd.cluster.orchestrator.restart import should_restart
 from swarmd.cluster.orchestrator.tasks import TasksBySlot, created_at, is_start_first
 
-# Seconds from one replacement that failed to the next. They double with each that is still stored.
+# Seconds to wait after a failed replacement. The wait doubles for each failed one that is still
+# stored.
 RETRY_SECONDS = 5.0
 RETRY_SECONDS_MAX = 60.0
 
@@ -30,8 +31,9 @@ _State = api.TaskState
 def advance(changes: ServiceChanges, slots: TasksBySlot) -> TasksBySlot:
     """Take the next step of each move. `slots` has the live tasks of each slot.
 
-    Returns them with one task for each move, so that an update does not take the two for its own.
-    An update that is under way gets both: it replaces or stops them as it needs.
+    Returns the slots with only one task per move, so that a move's two tasks do not trigger an
+    update. An update that is already in progress gets both tasks, and replaces or stops them as
+    needed.
     """
     if changes.service.update_status.state in updatestatus.UNDER_WAY:
         return slots
@@ -94,4 +96,5 @@ def _replace(changes: ServiceChanges, old: api.Task) -> None:
         new = changes.create(slot=old.slot, desired=_State.READY)
         set_origin(new, Origin(old.id, mark))
         if new.spec.restart.max_attempts:
-            new.annotations.indices.add(key=attempts.RECORD_KEY)  # a move is no restart
+            # A move does not count as a restart.
+            new.annotations.indices.add(key=attempts.RECORD_KEY)

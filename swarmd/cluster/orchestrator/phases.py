@@ -14,12 +14,12 @@ from swarmd.cluster.model.states import has_ended, is_running, is_unplaced, is_w
 
 
 class Phase(Enum):
-    """How far the update of a slot is. Slots between QUEUED and DONE are called active."""
+    """The progress of one slot's update. Slots between QUEUED and DONE are called active."""
 
     QUEUED = auto()  # The slot waits for its turn.
     STARTING = auto()  # Its new task exists, but does not run yet.
     OVERLAPPING = auto()  # The new task runs beside the old one, until that one is stopped.
-    DELAYING = auto()  # The update delay passes.
+    DELAYING = auto()  # The slot waits for the update delay.
     DONE = auto()
 
 
@@ -32,7 +32,7 @@ class SlotEvent(Enum):
     TASK_LOST = auto()  # The new task is not in the store, or was told to stop before it ran.
     NO_ROOM = auto()  # The new task finds no node or no address, and nothing runs in the slot.
     RUNS_BESIDE_OLD = auto()
-    TOOK_OVER = auto()  # The new task runs, and no other task of the slot is meant to.
+    TOOK_OVER = auto()  # The new task runs, and all other tasks of the slot were told to stop.
     TASK_ENDED = auto()  # Whether this is a failure of the update is decided separately.
     DELAY_OVER = auto()
 

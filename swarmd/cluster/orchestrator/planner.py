@@ -225,7 +225,7 @@ def _restart(changes: ServiceChanges, task: api.Task) -> None:
 
 
 def _is_superseded(changes: ServiceChanges, task: api.Task, there: Sequence[api.Task]) -> bool:
-    """True if an ended task needs no replacement, because another one takes care of its place.
+    """True if an ended task needs no replacement, because another task covers its slot or node.
 
     That is a job's next run, or the other task of a start-first update: the newer one, or the older
     one if the update is paused or has returned to its spec.
@@ -310,7 +310,7 @@ def _concerned_by_node(event: Event, node: api.Node, view: View) -> Iterable[Key
 def _accepts_same_tasks(old: api.Node, new: api.Node) -> bool:
     """True if a change of a node has no influence on which tasks it may run.
 
-    After a change of leader every node goes from UNKNOWN to READY, which has none. Large swarms
-    have thousands, and a plan for a global service reads them all.
+    After a change of leader every node goes from UNKNOWN to READY, which has no such influence.
+    Large swarms have thousands of nodes, and a plan for a global service reads them all.
     """
     return (old.status.state == _DOWN) == (new.status.state == _DOWN) and fits_same_tasks(old, new)

@@ -83,16 +83,17 @@ def filling(service: api.Service, tasks_there: Sequence[api.Task]) -> Sequence[a
 def fill(
     changes: ServiceChanges, former: Sequence[api.Task], *, slot: int = 0, node_id: str = ""
 ) -> None:
-    """Create a task for a free slot or node, whose earlier tasks are `former`. It is no restart.
+    """Create a task for a free slot or node. This does not count as a restart.
 
-    Unless the service's order is start-first, it waits until they have stopped: they may own a
-    volume.
+    `former` are the earlier tasks there. Unless the service's order is start-first, the new task
+    waits until they have stopped, because they may still use a volume.
     """
     nodes = (changes.view.get(api.Node, task.node_id) for task in former if uses_node(task))
     waits = not is_start_first(changes.service) and not all(map(is_down, nodes))
     new = changes.create(slot=slot, node_id=node_id, desired=api.TaskState.READY if waits else None)
     if former and new.spec.restart.max_attempts:
-        new.annotations.indices.add(key=attempts.RECORD_KEY)  # an empty record: count anew
+        # An empty record resets the restart count.
+        new.annotations.indices.add(key=attempts.RECORD_KEY)
 
 
 def release_at(

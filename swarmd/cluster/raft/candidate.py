@@ -45,7 +45,7 @@ def _campaign(raft: Raft, *, pre: bool, context: bytes) -> None:
     else:
         raft.become_candidate()
     raft.postponed = None
-    # The own vote counts only once it is durable, see `RawNode.advance`.
+    # This member's own vote counts only once it is durable, see `RawNode.advance`.
     raft.own_vote = (raft.term + 1 if pre else raft.term, pre)
     for id in raft.membership.voters:
         if id == raft.id:
@@ -82,7 +82,7 @@ def count_vote(raft: Raft, id: int, granted: bool) -> None:
 def count_own_vote(raft: Raft, term: int, pre: bool) -> None:
     """Count this member's own vote if it still belongs to the current election.
 
-    `term` is the term it is for; `pre` tells a pre-vote from a vote.
+    `term` is the term it is for; `pre` is True for a pre-vote.
     """
     wanted = (Role.PRE_CANDIDATE, raft.term + 1) if pre else (Role.CANDIDATE, raft.term)
     if (raft.role, term) == wanted:

@@ -226,7 +226,7 @@ class Raft:
     def draw_retry(self) -> None:
         """Choose at random how long to wait before repeating an election that had no result.
 
-        Only the first repetition comes early. If that one fails too, votes need more time, or
+        Only the first retry uses a short wait. If it fails too, the votes need more time, or
         another member should be the candidate.
         """
         if self.timing.retry_ticks is not None:

@@ -73,8 +73,9 @@ def restore(raft: Raft, snapshot: raftpb.Snapshot) -> bool:
     except InvalidArgument as error:
         raft.write_trace(f"ignores snapshot {index}: {error.message}")
         return False
-    # It need not name this member: leaders of 20.10 send a newcomer the configuration as it was
-    # at the snapshot, and the entry that adds it follows. Until then it cannot stand.
+    # The configuration need not include this member. Docker Engine 20.10 sends a new member the
+    # configuration as of the snapshot, and the entry that adds the member follows. Until then, the
+    # member cannot campaign.
     if raft.log.matches(index, term):
         # The log holds everything up to there already; only the commit index is new.
         raft.log.commit_to(index)

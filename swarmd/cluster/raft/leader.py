@@ -131,7 +131,7 @@ def broadcast_heartbeat(raft: Raft) -> None:
     for id, progress in raft.progress.items():
         if id == raft.id:
             continue
-        # Never a commit index beyond what the member is known to hold.
+        # Never send a commit index beyond the entries that the member is known to have.
         commit = min(progress.match, raft.log.committed)
         raft.send(new_message(raftpb.MsgHeartbeat, id, commit=commit, context=context))
         progress.sent_commit = commit
@@ -244,7 +244,7 @@ def _on_rejected(raft: Raft, id: int, progress: Progress, message: raftpb.Messag
 
 def _on_accepted(raft: Raft, id: int, progress: Progress, index: int) -> None:
     if index > raft.log.last_index():
-        # No honest member holds more than its leader in the leader's term.
+        # A correct member never has more entries of this term than its leader.
         raft.write_trace(f"ignores an impossible acknowledgement of {index} by {id:x}")
         return
     advanced = progress.maybe_update(index)
@@ -254,7 +254,8 @@ def _on_accepted(raft: Raft, id: int, progress: Progress, index: int) -> None:
     if progress.state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.state is ProgressState.SNAPSHOT:
-        # Any acknowledgement that reaches our log again will do, whatever snapshot was sent.
+        # Any acknowledgement within the leader's log is enough, regardless of which snapshot was
+        # sent.
         if progress.match + 1 >= raft.log.first_index():
             progress.become_probe()
             progress.become_replicate()

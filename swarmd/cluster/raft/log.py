@@ -216,7 +216,7 @@ class RaftLog:
         while lo <= self.committed:
             page = self.slice(lo, self.committed + 1, self.committed_size_max)
             if not page:
-                # Covered by a snapshot on its way in, which brings its own configuration.
+                # These entries are covered by a pending snapshot, which has its own configuration.
                 return False
             if any(entry.Type != 0 for entry in page):
                 return True

@@ -205,8 +205,8 @@ class RawNode:
     def step(self, message: raftpb.Message) -> None:
         """Process a message that another member sent to this one.
 
-        Ignored are kinds that members never send, messages without a term, and responses from
-        non-members. The message must not be changed afterwards: its entries are kept.
+        Local-only message types, messages without a term, and responses from non-members are
+        ignored. The message must not be changed afterwards: its entries are kept.
         """
         kind, raft = message.type, self._raft
         if kind not in _FROM_PEERS:

@@ -97,7 +97,7 @@ class Progress:
     def become_probe(self) -> None:
         """Send one append at a time, to find the last entry that both logs share.
 
-        After a snapshot, the search starts behind it.
+        After a snapshot, the search starts after its index.
         """
         pending = self.pending_snapshot if self.state is ProgressState.SNAPSHOT else 0
         self._enter(ProgressState.PROBE)

@@ -11,7 +11,7 @@ from swarmd.api import raftpb
 from swarmd.base.errors import InvalidArgument, SwarmError
 
 NONE = 0
-"""No member. Ids start at 1, so zero is free for it, as on the wire."""
+"""The id that means "no member", as in Raft messages. Real ids start at 1."""
 
 
 class ProposalDropped(SwarmError):

@@ -1,4 +1,4 @@
-"""The tail of the log that is not yet acknowledged as durable, and a snapshot on its way in."""
+"""The log entries and the received snapshot that are not yet known to be on disk."""
 
 from __future__ import annotations
 

@@ -1,12 +1,12 @@
 """Computes the fewest moves that give services the spread which the scheduler would choose.
 
-The scheduler gives equal numbers of a service's tasks to the branches of each placement preference
-and to the nodes within them, as far as they have room, and what is left over to the least busy
-nodes. So the tasks are distributed again in that order, and wherever the order leaves a choice, a
-node that has a task already comes first. The moves are the difference.
+The scheduler spreads a service's tasks evenly over the branches of each placement preference, and
+over the nodes within each branch, as far as capacity allows. Leftover tasks go to the least busy
+nodes. This module distributes the tasks again by the same rules, and breaks ties in favour of nodes
+that already have a task. The moves are the difference between the two distributions.
 
-All services are first spread without regard to how busy the nodes are. Only then are leftover
-tasks moved from busy nodes to idle ones, so that no move is made which another makes needless.
+All services are first spread without regard to how busy the nodes are. Only then are leftover tasks
+moved from busy nodes to idle ones, which avoids redundant moves.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ LEVELLING_PASSES_MAX = 5
 # The filters whose result depends on the tasks of a node.
 _CAPACITY_FILTERS = frozenset({"resources", "ports", "replicas", "volumes"})
 
-# A node's place in the order of one round, and last its index in `_Balancer.nodes`.
+# A node's sort key in one round. The last item is its index in `_Balancer.nodes`.
 _Pick: TypeAlias = tuple[bool, int, int, int]
 
 
@@ -38,10 +38,10 @@ class Placement(Struct, frozen=True):
     """Where the tasks of one service are."""
 
     example: api.Task
-    """A task that demands of its node what all of them do."""
+    """A representative task: all tasks of the placement have the same requirements."""
     movable: Sequence[api.Task]
     fixed: Sequence[str] = ()
-    """A node id for each other task. One that is moving counts where it goes."""
+    """The node id of each task that may not move. A task that is moving counts at its target."""
     targets: Collection[str] | None = None
     """The ids of the only nodes that may get further tasks; None for all."""
 

@@ -1,7 +1,7 @@
 """Whether the services that a service depends on are ready for its tasks to be placed.
 
-Only tasks without a node's confirmation wait, so a dependency that fails later stops nothing. All
-follows from stored services and tasks, and so holds across a change of leader.
+Only tasks that are not assigned yet wait, so a dependency that fails later stops nothing. The
+result depends only on stored services and tasks, so a change of leader does not affect it.
 """
 
 from __future__ import annotations

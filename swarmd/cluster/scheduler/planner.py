@@ -60,7 +60,8 @@ class Scheduler(Planner):
         self._refusals = RefusalCache()
         # Lower-case names of the services that waited in the last plan, and of their dependencies.
         self._awaited: set[str] = set()
-        self._has_bound_tasks = False  # among those that waited in the last plan
+        # Whether a task that waited in the last plan has a bound volume.
+        self._has_bound_tasks = False
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """Return the planner's only key.
@@ -121,7 +122,7 @@ class Scheduler(Planner):
                         placer.place(tasks)
             except Exception as error:
                 draft.explain(tasks, context.contain(tasks[0].service_id or tasks[0].id, error))
-                self._refusals.usage_changed()  # it may have counted what was taken back
+                self._refusals.usage_changed()  # the cache may have counted discarded assignments
                 self._refusals.plan_ended()
                 failed.extend(tasks)
 

@@ -45,7 +45,7 @@ class _Use(Struct, frozen=True):
     written: bool = False
 
     def plus(self, node_id: str, *, writes: bool) -> _Use:
-        # Two nodes are enough to tell any node that there is another.
+        # Two ids are enough: for any node, at least one of them is another node.
         nodes = self.nodes if len(self.nodes) > 1 else self.nodes | {node_id}
         return _Use(nodes, self.written or writes)
 

@@ -19,8 +19,8 @@ BEHIND_MAX = 4096
 class _Index:
     """The ids of a table's objects by key.
 
-    Up to `BEHIND_MAX` changes wait until it is read. A task changes several times before it runs,
-    and most indexes are not read meanwhile.
+    Up to `BEHIND_MAX` changes are deferred until the index is read. A task changes several times
+    before it runs, and most indexes are not read meanwhile.
     """
 
     def __init__(self, indexer: Indexer) -> None:

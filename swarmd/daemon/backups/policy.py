@@ -26,15 +26,15 @@ class Status(Struct, frozen=True):
     directory: str = ""
     series: str = ""
     attempted: float = 0  # when the last attempt ended
-    error: str = ""  # of that attempt; also of one that wrote its file, but removed no old ones
-    succeeded: float = 0  # when the last attempt ended that wrote a good file
+    error: str = ""  # the last attempt's error, including a failure to remove old backups
+    succeeded: float = 0  # when the last successful attempt ended
     file: str = ""
     size: int = 0  # of that file, in bytes
     settings: str = ""  # of the last attempt, so that a change during a restart is noticed
 
 
 def series_name(cluster_id: str, node_id: str) -> str:
-    """Return how the names of one manager's backups begin.
+    """Return the prefix of the file names of one manager's backups.
 
     A new swarm on the same host must not displace the backups of the lost one. The ids come from a
     certificate, so only letters and digits are kept.

@@ -77,7 +77,10 @@ class BackupScheduler(Collector):
         self._waiting_since = clock.now()
 
     def configure(self, options: BackupOptions | None) -> None:
-        """Use `options` from now on. New ones, and a failed backup, are tried at once."""
+        """Use `options` from now on.
+
+        Back up immediately if they changed or the last backup failed.
+        """
         self._is_requested |= options != self._options or bool(self._stored.error)
         self._options = options
 
@@ -134,7 +137,7 @@ class BackupScheduler(Collector):
 
     def _status(self, options: BackupOptions) -> Status:
         """Return the stored status, unless it is that of another directory, swarm or node."""
-        series = self._stored.series  # a locked node does not know who it is
+        series = self._stored.series  # a locked node cannot read its own id
         if (membership := self._node.membership) is not None:
             identity = membership.identity
             series = policy.series_name(identity.organization, identity.node_id)
@@ -187,7 +190,7 @@ class BackupScheduler(Collector):
 
 
 async def _catch_up(manager: Manager) -> None:
-    """Wait for the leader's entries, but not for long: without a quorum a backup matters most."""
+    """Wait briefly for the leader's entries. A backup must also be made without a quorum."""
     raft = manager.raft
     for _ in range(CATCH_UP_SECONDS):
         if raft.leader() is not None and raft.applied_index() >= raft.commit_index():

@@ -59,7 +59,8 @@ async def write_in_child(job: Job) -> Result:
     finally:
         if process.returncode is None:
             process.kill()
-            # A process that waits for a lost file server does not end even now.
+            # A process that is blocked on an unreachable file server does not exit even when
+            # killed.
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(process.wait(), 1)
     if process.returncode != 0:

@@ -98,7 +98,7 @@ def swarm_json(cluster: api.Cluster) -> Json:
 
 
 def empty_cluster_json() -> Json:
-    """Return what a stock /info shows if the cluster could not be read: a struct of zero values."""
+    """Return the zero values that Docker Engine's /info shows if it cannot read the cluster."""
     return {
         "ID": "",
         "Version": {},
@@ -125,7 +125,7 @@ def merge_forced(fields: Fields, base: api.ClusterSpec) -> api.ClusterSpec:
     """Return `base` with the changes in `fields`, for a forced new cluster.
 
     Unlike in `merge_spec`, absent fields change nothing. The docker CLI then sends neither
-    ForceRotate nor AutoLockManagers. A stock engine reads that as 0 and false: the changed number
+    ForceRotate nor AutoLockManagers. A Docker Engine reads that as 0 and false: the changed number
     starts a rotation of the root CA, which waits for managers that no longer exist, and autolock is
     turned off.
     """

@@ -17,7 +17,7 @@ Json = dict[str, Any]
 def time_text(stamp: Timestamp) -> str:
     """Return RFC 3339 with up to nine digits, without trailing zeros.
 
-    An unset time becomes 1970-01-01T00:00:00Z, as in stock engines.
+    An unset time becomes 1970-01-01T00:00:00Z, as in Docker Engine.
     """
     return show_time(stamp.seconds, stamp.nanos)
 

@@ -1,7 +1,7 @@
 """Read subject and public key of the cluster's CA certificate as raw DER.
 
-Stock managers copy both byte ranges out of the certificate. Parsing the certificate and encoding it
-again may give other bytes, so this module finds the ranges in the DER and copies them.
+Docker Engine managers copy both byte ranges out of the certificate. Parsing the certificate and
+encoding it again may give other bytes, so this module finds the ranges in the DER and copies them.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ def _ipam(network: api.Network) -> Json:
 
 
 def check_subnets(fields: Fields) -> None:
-    """Raise `HTTPError` (500) for an invalid subnet, as a stock engine does before a manager."""
+    """Raise `HTTPError` (500) for an invalid subnet, as Docker Engine's REST API does."""
     for item in fields.child("IPAM").children("Config"):
         subnet = item.text("Subnet")
         if parse_cidr(subnet) is None:

@@ -1,4 +1,4 @@
-"""The REST path that shows and changes this manager's address. Stock engines do not have it."""
+"""The REST route that shows and changes this manager's address. Only swarmd has it."""
 
 from __future__ import annotations
 

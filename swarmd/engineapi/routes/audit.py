@@ -1,4 +1,4 @@
-"""The audit logs of all managers as one list. Stock engines do not have these paths."""
+"""The audit logs of all managers as one list. Only swarmd has these routes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Back up, restore, and describe a recovery. Paths of swarmd that stock engines do not have.
+"""Back up, restore, and preview a recovery. Only swarmd has these routes.
 
 The response contains the backup unencrypted, as a bundle of `base.archive`; the command line
 encrypts it. A client with access to this API can read every secret of the cluster anyway.

@@ -1,6 +1,6 @@
 """The calls about containers that name a network of the swarm, which the engine does not know.
 
-All others of these calls go to the engine unchanged.
+Container requests that name no swarm network are forwarded to the engine unchanged.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ async def create(
 async def start(
     call: RestCall, engine: EngineClient, networks: LocalNetworks
 ) -> web.StreamResponse:
-    """Start or restart a container, which gets new addresses if it has given its own back."""
+    """Start or restart a container. It gets new addresses if its old ones were released."""
     status = 204
 
     async def send() -> None:

@@ -37,7 +37,7 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
     except HTTPError:
         if call.principal.role is Role.ADMIN:
             raise
-        # The error quotes whatever listens at the address, which only this host may reach.
+        # The error may quote the response of a server that only this host can reach.
         raise not_found(f"image {call.ident} could not be looked up in its registry") from None
     return call.replies.json(found)
 
@@ -86,7 +86,7 @@ async def look_up(context: Context, image: str, auth: str) -> Any:
 async def pinned(context: Context, image: str, auth: str) -> str:
     """Add the digest to a reference. Image ids, and references with a digest, are unchanged.
 
-    Raises `HTTPError` if no digest can be had.
+    Raises `HTTPError` if no digest is found.
     """
     reference = images.pullable(image)
     if reference is None or reference.digest:

@@ -66,7 +66,7 @@ async def events(context: Context, call: RestCall) -> web.StreamResponse:
     if end is not None and since is not None and end < since:
         raise bad_request(_BAD_RANGE.format(since=call.query["since"], until=call.query["until"]))
     now = int(context.clock.now() * 1e9)
-    if end == 0:  # stock engines send all past events for this, and no new ones
+    if end == 0:  # Docker Engine sends all past events for this, and no new ones
         end = now
     # The engine's events reveal, among other things, the commands that were run in any container.
     is_admin = call.principal.role is Role.ADMIN

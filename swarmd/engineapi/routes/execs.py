@@ -1,6 +1,6 @@
-"""POST /swarmd/tasks/{id}/exec: a command in a task on any node. No stock path.
+"""POST /swarmd/tasks/{id}/exec: run a command in a task on any node. A swarmd extension.
 
-One upgraded connection carries all of it, in frames. See docs/reference/exec.md.
+One upgraded connection carries input and output, in frames. See docs/reference/exec.md.
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ class _Control(msgspec.Struct, rename="pascal"):
 
 
 async def task_exec(context: Context, call: RestCall) -> web.StreamResponse:
-    """Start the command, and only then upgrade the connection. Until then errors are as usual.
+    """Start the command, then upgrade the connection. Earlier errors are normal HTTP responses.
 
-    Raises `HTTPError`: 409 if the node cannot start the command, 501 under a stock leader.
+    Raises `HTTPError`: 409 if the node cannot start the command, 501 under a Docker Engine leader.
     """
     control = context.control()
     spec = await _spec(call)
@@ -210,7 +210,7 @@ class _Stream:
         return api.ExecInput(signal=found.signal) if found.signal else api.ExecInput()
 
     async def _take(self, size: int) -> bytes:
-        await asyncio.sleep(0)  # many small frames must not keep the event loop
+        await asyncio.sleep(0)  # many small frames must not block the event loop
         while len(self._received) < size:
             if not (data := await self._source.read()):
                 raise Unavailable("the client has gone")

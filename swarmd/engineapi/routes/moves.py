@@ -1,4 +1,4 @@
-"""Drains and rebalances, below /swarmd. Stock engines do not have these paths.
+"""Drains and rebalances, below /swarmd. Only swarmd has these routes.
 
 The routes only store what is asked for; the leader's mover does the work. The shapes of requests
 and responses are in docs/reference/moves.md.
@@ -60,7 +60,7 @@ _Availability = api.NodeSpec.Availability
 
 
 async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
-    """Begin to drain a node. If that is under way, only a given timeout changes it.
+    """Begin to drain a node. If the node is already draining, only a new timeout has an effect.
 
     Raises `HTTPError`: 400 for an invalid timeout, 409 under a leader that cannot move tasks, 412
     if volumes bind services to the node and the request does not have `LeaveWaiting`.

@@ -291,7 +291,7 @@ def _wants_unique(call: RestCall, fields: Fields) -> bool:
 
 
 async def check_create(context: Context, fields: Fields, name: str, *, unique: bool) -> None:
-    """Check a request for a new network, as a stock engine does before it asks a manager.
+    """Validate a request for a new network, as Docker Engine does before it calls a manager.
 
     `unique`: also refuse a name that another network on this node has.
     """
@@ -306,7 +306,7 @@ async def check_create(context: Context, fields: Fields, name: str, *, unique: b
         return
     if local.state == "active" and not local.is_manager:
         raise HTTPError(403, texts.WORKER_NETWORK_CREATE)
-    # Outside of a swarm, stock engines answer 500 here, unlike everywhere else.
+    # Outside of a swarm, Docker Engine answers 500 here, unlike everywhere else.
     error = why_no_manager(local)
     raise HTTPError(500, error.message)
 

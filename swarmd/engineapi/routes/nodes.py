@@ -32,7 +32,7 @@ async def get_node(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def certificates(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return each node's newest certificate in PEM, by node id. Not a stock path.
+    """Return each node's newest certificate in PEM, by node id. Only swarmd has this route.
 
     The certificate with which a node created the swarm is not stored, so it is missing.
     """

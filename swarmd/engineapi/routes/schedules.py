@@ -1,4 +1,4 @@
-"""Scheduled jobs, and runs on request, below /swarmd. Stock engines do not have these paths."""
+"""Scheduled jobs, and runs on request, below /swarmd. Only swarmd has these routes."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def schedules_of(context: Context, services: Sequence[api.Service]) -> dic
 
 
 async def prepare(context: Context, spec: api.ServiceSpec) -> list[str]:
-    """Check the schedule in a spec, which a stock leader would not, and make it safe for one.
+    """Validate a spec's schedule, and make the spec safe for a Docker Engine leader to store.
 
     Returns warnings for the client. Raises `HTTPError`.
     """
@@ -74,8 +74,8 @@ async def list_schedules(context: Context, call: RestCall) -> web.StreamResponse
 async def run_service(context: Context, call: RestCall) -> web.StreamResponse:
     """Start a run of a job, and return its iteration. With `force`, it replaces one in progress.
 
-    Raises `HTTPError`: 400 unless it is a job, 409 while a run is in progress, 503 under a stock
-    leader.
+    Raises `HTTPError`: 400 unless it is a job, 409 while a run is in progress, 503 under a Docker
+    Engine leader.
     """
     force = call.checked_flag("force")
     service = await find(context.control(), SERVICE, call.ident)

@@ -85,7 +85,7 @@ def _shown(call: RestCall, service: api.Service, scheduled: dict[str, Json]) -> 
     shown = service_json(service)
     if service.id in scheduled:
         shown["Schedule"] = scheduled[service.id]
-        # A stock leader does not store this, and docker would wait for the first run.
+        # A Docker Engine leader does not store this, and docker would wait for the first run.
         shown["UpdateStatus"] = shown.get("UpdateStatus", {}) | {"State": "completed"}
     if call.version < _TEMPLATE_NETWORKS_SINCE:
         for spec in filter(None, (shown["Spec"], shown.get("PreviousSpec"))):
@@ -144,7 +144,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
 
 
 def _limit_socket(spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> None:
-    """This is not left to the leader, which may be a stock manager."""
+    """Apply the socket label here, because a Docker Engine leader would not."""
     apply_socket_label(spec, stored)
     check_socket_label(spec)
 
@@ -183,7 +183,7 @@ async def _resolve_networks(
                 raise HTTPError(404, _NO_NONE) from error
             if name is None:
                 if isinstance(error, HTTPError) and error.status == 404:
-                    error.status = 500  # stock engines answer 500 instead of 404 here
+                    error.status = 500  # Docker Engine answers 500 instead of 404 here
                 raise
             if name not in ("bridge", "host"):
                 raise HTTPError(403, _LOCAL_NETWORK.format(name=name)) from error
@@ -334,7 +334,7 @@ async def get_task(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def explain_task(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return, for each node, why a task cannot run there. Stock engines do not have this path.
+    """Return, for each node, why a task cannot run there. Only swarmd has this route.
 
     Raises `HTTPError` if this node is not a manager, or the task does not exist.
     """

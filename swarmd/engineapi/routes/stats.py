@@ -1,4 +1,4 @@
-"""GET /swarmd/stats: the CPU and memory that nodes and tasks use now. No stock path."""
+"""GET /swarmd/stats: the current CPU and memory usage of nodes and tasks. A swarmd extension."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ STOCK_LEADER = (
 
 
 async def stats(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return the use of all nodes and tasks, or of those of each `?service=` and `?node=`.
+    """Return the usage of all nodes and tasks, optionally filtered by `?service=` and `?node=`.
 
-    See docs/reference/exec.md. Raises `HTTPError` (501) under a stock leader.
+    See docs/reference/exec.md. Raises `HTTPError` (501) under a Docker Engine leader.
     """
     control, query = context.control(), call.query
     services = [(await find(control, SERVICE, name)).id for name in query.getall("service", ())]

@@ -40,7 +40,7 @@ _STATS_SECONDS = 5.0
 async def init(context: Context, call: RestCall) -> web.StreamResponse:
     """Start a cluster with default settings, then apply those in the request.
 
-    As in stock engines these are two steps: if the settings are refused, the swarm stays active.
+    As in Docker Engine these are two steps: if the settings are refused, the swarm stays active.
     Raises `HTTPError`: 400 for an invalid request, or the reason why the manager did not start.
     """
     fields = await call.fields("swarm.InitRequest")

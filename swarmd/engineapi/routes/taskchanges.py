@@ -1,6 +1,6 @@
-"""GET /swarmd/tasks/changes: each change of a task as it happens. Not a stock path.
+"""GET /swarmd/tasks/changes: streams each change of a task. Only swarmd has this route.
 
-Stock engines send no events for tasks. The changes come from this manager's own copy of the state,
+Docker Engine sends no events for tasks. The changes come from this manager's own copy of the state,
 so followers answer too, and readers cost the leader nothing.
 
 With `events=SECONDS` the response also has the swarm's events since that time, as GET /events sends
@@ -34,7 +34,8 @@ from swarmd.http.hijack import when_lost
 
 # Maximum seconds for a reader to take the changes of one log entry. A slower one is disconnected.
 WRITE_SECONDS = 30.0
-# Tasks on one line of the list. After each line, some 5 ms, other work of the manager has its turn.
+# Tasks per line of the list. A line takes about 5 ms, after which the route yields to the event
+# loop.
 ROWS_PER_LINE = 500
 
 

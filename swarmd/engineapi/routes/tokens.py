@@ -1,7 +1,8 @@
-"""Join tokens that expire, below /swarmd/tokens. Stock engines do not have these paths.
+"""Join tokens that expire, below /swarmd/tokens. Only swarmd has these routes.
 
-They are stored with stock Control calls, so they can also be managed while a stock manager leads.
-But a stock leader refuses nodes that join with such a token; `Warnings` in the responses say so.
+The tokens are stored with standard control API calls, so they can also be managed while a Docker
+Engine is the leader. But that leader refuses nodes that join with such a token, and `Warnings` in
+the responses say so.
 """
 
 from __future__ import annotations

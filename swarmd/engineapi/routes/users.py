@@ -1,7 +1,7 @@
-"""The users of the API, below /swarmd. Stock engines do not have these paths.
+"""The users of the API, below /swarmd. Only swarmd has these routes.
 
-Users and their CA are stored with stock Control calls, so all of this also works while a stock
-manager leads. The shapes are in docs/reference/users.md.
+Users and their CA are stored with standard control API calls, so all of this also works while a
+Docker Engine manager leads. The shapes are in docs/reference/users.md.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ async def update(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def renew(context: Context, call: RestCall) -> web.StreamResponse:
-    """Give a user a new certificate. The one before opens nothing from then on."""
+    """Give a user a new certificate. The previous certificate is no longer accepted."""
     fields = await call.fields("swarmd.User")
     stored = await _find(context, call)
     user, issued = await _issue(context, _readable(stored), fields)

@@ -1,4 +1,4 @@
-"""Limits the work of templates that others have written."""
+"""Limits the work that untrusted templates can cause."""
 
 from __future__ import annotations
 

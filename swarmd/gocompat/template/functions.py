@@ -14,7 +14,7 @@ from .values import NilPointer, Value, is_sequence, number_text, show, truth, ty
 
 TemplateFunction: TypeAlias = Callable[..., Value]
 WIDTH_MAX = 10_000  # maximum width in a printf format: a larger one only uses up memory
-RESULT_MAX_CHARACTERS = 4 << 20  # of a function that can make much text of short arguments
+RESULT_MAX_CHARACTERS = 4 << 20  # for functions whose output can far exceed their input
 
 
 def _basic(value: Value) -> str:

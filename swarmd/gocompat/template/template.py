@@ -34,7 +34,7 @@ from .values import NilPointer, Struct, TemplateMethod, Value, is_sequence, show
 
 OUTPUT_MAX = 4 << 20  # maximum characters of one run's output: a loop cannot fill the memory
 INCLUDE_DEPTH_MAX = 100
-# Calls are slow, and `printf` can make much text of each argument.
+# Function calls are slow, and `printf` can expand each argument into a long text.
 ARGUMENT_STEPS = 10
 
 

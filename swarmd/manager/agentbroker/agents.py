@@ -14,7 +14,7 @@ from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.nodes import swarmd_version
 
 REQUESTS_WAITING_MAX = 256
-# A report is reused for so long, however many clients ask.
+# A report is cached for this long, regardless of how many clients request it.
 STATS_FRESH_SECONDS = 2.0
 STATS_TIMEOUT_SECONDS = 6.0
 
@@ -54,7 +54,7 @@ class Agent:
 
     @property
     def owes_stats(self) -> bool:
-        """True from a request for stats to the report."""
+        """True while a request for stats is waiting for the node's report."""
         return self._deadline is not None
 
     def on_stats(self, report: api.ReportStatsRequest) -> None:
@@ -95,7 +95,7 @@ class Agents:
 
 
 def why_unreachable(node: api.Node) -> SwarmError | None:
-    """Return why a node cannot take requests, as far as its object tells; else None."""
+    """Return why a node cannot accept requests according to its stored state, or None."""
     if node.status.state == api.NodeStatus.State.DOWN:
         return Unavailable(f"node {node_name(node)} is down")
     if node.HasField("description") and not swarmd_version(node):

@@ -11,7 +11,7 @@ from swarmd import api
 from swarmd.base.errors import NotFound, ResourceExhausted, SwarmError
 from swarmd.manager.outbox import Outbox
 
-# Each takes two of the 250 streams that a worker's connection may have.
+# Each exec uses two of the 250 streams that a worker's connection may have.
 EXECS_PER_NODE_MAX = 64
 # The same text for an id that does not exist and for one of another node.
 UNKNOWN_EXEC = "unknown exec ID"
@@ -38,7 +38,7 @@ class Exec:
         """The streams that are still to come, each with the only node that may open it."""
 
     def end(self, error: SwarmError | None = None) -> None:
-        """Hang up on the node. The client gets the output that waits, and then `error`."""
+        """Close the node's stream. The client gets the buffered output, and then `error`."""
         self.error = self.error or error
         self.input.abandon()
         self.input.finish()
@@ -54,7 +54,7 @@ class Execs:
 
     @contextmanager
     def running(self, id: str, command: Exec) -> Iterator[None]:
-        """Register a command in a `with` block, and end it after it. Raises `ResourceExhausted`."""
+        """Register a command for the duration of a `with` block. Raises `ResourceExhausted`."""
         if self._counts[command.node_id] >= EXECS_PER_NODE_MAX:
             raise ResourceExhausted(
                 f"{EXECS_PER_NODE_MAX} commands already run on the task's node: end one of them"

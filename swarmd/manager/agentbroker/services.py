@@ -39,7 +39,10 @@ class _LeaderState:
         self.closed = asyncio.Event()
 
     def on_batch(self, batch: Batch) -> None:
-        """End the commands of nodes that are down: streams to a dead host look open for long."""
+        """End the commands on nodes that are down.
+
+        A stream to a dead host can look open for long.
+        """
         if not (self.execs.by_id or self.operations.by_id) or api.Node not in batch.kinds:
             return
         for event in batch.events:
@@ -233,7 +236,7 @@ class TaskControl:
         return api.SendExecInputResponse()
 
     async def get_stats(self, request: api.GetStatsRequest, peer: Peer) -> api.GetStatsResponse:
-        """Ask the selected nodes, side by side, what they and their tasks use."""
+        """Ask the selected nodes concurrently for their resource usage and that of their tasks."""
         listening, store = self._broker.state.agents.by_node, self._broker.store
         nodes = _selected(request, store.view())
         agents = {
@@ -316,5 +319,5 @@ def _as_usage(resources: api.Resources) -> api.Usage:
 
 
 def _known(usage: api.Usage) -> api.Usage:
-    """Return a copy without unknown fields, in which a node could have the leader keep anything."""
+    """Return a copy without unknown fields, which a node could use to fill the leader's memory."""
     return api.Usage(nano_cpus=usage.nano_cpus, memory_bytes=usage.memory_bytes, pids=usage.pids)

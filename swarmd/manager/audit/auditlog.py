@@ -40,9 +40,10 @@ GAP_SECONDS = 0.05
 _OF_JOINS = ("node-join", "node-register", "node-rename")
 # Seconds until entries that could not be written are tried again.
 RETRY_SECONDS = 10.0
-# Nodes joined with one token that get an entry at once; after these, one per `JOIN_SECONDS`. The
-# same for the registrations, and for the renames, of all nodes. Above the limit they are counted in
-# the next entry, so that the holder of a token cannot displace other entries.
+# The burst of joins with one token that are logged individually; after that, one per
+# `JOIN_SECONDS`. The same limit applies to the registrations and to the renames of all nodes.
+# Events above the limit are counted in the next entry, so that the holder of a token cannot
+# displace other entries.
 JOINS_BURST = 1000
 JOIN_SECONDS = 60.0
 
@@ -211,7 +212,10 @@ class AuditLog:
                 self._add_changes(change)
 
     def _add_snapshot(self, change: _StoreChange) -> None:
-        """Add what a snapshot tells. The changes that led to it are not known."""
+        """Add entries for a restored snapshot.
+
+        The individual changes that led to it are unknown.
+        """
         is_first = any(map(_is_first_state, change.batch.events))
         is_new = is_first and self._is_new()  # this manager joined, or was upgraded
         if change.started and not is_new:

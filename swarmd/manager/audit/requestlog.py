@@ -28,8 +28,8 @@ GAP_SECONDS = 0.1
 RETRY_SECONDS = 10.0
 # Maximum entries of each log that wait in memory while the disk refuses them.
 PENDING_MAX = 10_000
-# Refusals, or reads of one kind, of one user that get an entry at once; after these, one per
-# `LIMITED_SECONDS`, and one that counts the others.
+# The burst of one user's refused requests, or reads of one kind, that are logged individually.
+# After that, one is logged per `LIMITED_SECONDS`, with an entry that counts the rest.
 LIMITED_BURST = 1000
 LIMITED_SECONDS = 60.0
 
@@ -104,7 +104,7 @@ class RequestLog:
 
     @property
     def is_full(self) -> bool:
-        """Whether the next entry for a change would be lost, because the disk takes none."""
+        """Whether the next entry for a change would be lost, because writes to disk fail."""
         return len(self._requests.pending) >= PENDING_MAX
 
     @property
@@ -119,12 +119,12 @@ class RequestLog:
         self._more.set()
 
     def add_read(self, entry: Entry) -> None:
-        """Add a read of a token or key. Those of a client that polls are only counted."""
+        """Record a read of a token or key. Reads above the rate limit are only counted."""
         self._add_limited(self._requests, entry, f"{entry.action} {entry.user}")
 
     def add_refusal(self, entry: Entry) -> None:
-        """Add a request that was refused or has failed. Those of a flood are only counted."""
-        # Mistakes have a limit of their own, so that they cannot hide an attempt.
+        """Record a refused or failed request. Requests above the rate limit are only counted."""
+        # Ordinary errors have a separate limit, so that they cannot hide a denied request.
         self._add_limited(self._refusals, entry, f"{entry.result == FAILED} {entry.user}")
 
     def _add_limited(self, chain: _Chain, entry: Entry, kind: str) -> None:
@@ -145,7 +145,7 @@ class RequestLog:
             chain.add(Entry(last.time, "log-limit", "", detail, result=last.result, user=last.user))
 
     async def run(self, ready: asyncio.Event) -> None:
-        """Write entries until cancelled, and then the rest. A failing disk does not end it."""
+        """Write entries until cancelled, then flush the rest. Disk errors do not end the loop."""
         executor = self._executor = SerialExecutor("request-log")
         ready.set()
         try:

@@ -17,16 +17,16 @@ from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.rpc.peer import RpcClient
 
 SEARCH_TIMEOUT_SECONDS = 10.0
-# For the connection to a manager that Raft does not reach. It may just have come back.
+# Timeout for connecting to a manager that Raft considers unreachable. It may just have returned.
 UNREACHABLE_TIMEOUT_SECONDS = 0.5
-# Maximum connections for searches at a time, to each manager. It takes few from one node, and Raft
-# needs its own.
+# Maximum concurrent search connections to each manager. A manager accepts only a few connections
+# from one node, and Raft needs some of them.
 SEARCHES_MAX = 4
 STOCK_MANAGER = "is a Docker Engine, or an older swarmd: requests to its API are in no log"
 
 
 class AuditService:
-    """Searches this manager's logs for other managers, and theirs for this one."""
+    """Serves searches of this manager's audit logs, and searches the logs of other managers."""
 
     SERVICE = "swarmd.v1.Audit"
 

@@ -1,7 +1,7 @@
 """Decides which rights a certificate has now, by the stored state of its node.
 
-The manager port asks at every call. A certificate cannot be withdrawn, so a node that was removed
-or demoted is refused here for as long as its certificate is valid.
+The RPC server checks this for every call. A certificate cannot be revoked, so a node that was
+removed or demoted is refused here for as long as its certificate is valid.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds the join token that a new node shows, and applies the token's limits and settings."""
+"""Finds the join token that a new node presents, and applies the token's limits and settings."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class PresentedToken(Struct, frozen=True):
 def presented_token(view: View, text: str) -> PresentedToken:
     """Find the join token with this text. Raises `JoinRefused` if it does not exist."""
     if not text:
-        raise JoinRefused(reason=NONE)  # a removed node that asks for a new certificate, mostly
+        raise JoinRefused(reason=NONE)  # usually a removed node that requests a new certificate
     cluster = view.cluster()
     known = cluster.root_ca.join_tokens if cluster is not None else api.JoinTokens()
     if tokens.same(known.manager, text):

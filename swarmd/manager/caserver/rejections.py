@@ -16,8 +16,8 @@ from swarmd.net.limits import network_of
 
 _joins = metrics.counter("joins", "Nodes that asked to join the swarm", "result", "reason")
 
-# Wrong join tokens from one address that are answered at once; then one per `GUESS_SECONDS`.
-# Above the limit the response is delayed by `GUESS_WAIT_SECONDS`. Right tokens are never delayed.
+# Wrong join tokens from one address that are answered at once; then one per `GUESS_SECONDS`. Above
+# the limit the response is delayed by `GUESS_WAIT_SECONDS`. Valid tokens are never delayed.
 GUESSES_BURST = 20
 GUESS_SECONDS = 10.0
 GUESS_WAIT_SECONDS = 3.0

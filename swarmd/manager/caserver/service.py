@@ -1,8 +1,9 @@
 """The services CA and NodeCA of a manager.
 
-The handlers check the caller and store the request. A new node's is signed first if possible; a
-control loop signs all others later (`cluster.controllers.signer`). Only the leader runs that, so
-other managers forward these calls to the leader. `CAServer.run` is part of the leader's task group.
+The handlers check the caller and store the request. A new node's certificate is signed immediately
+if possible; a control loop signs all others later (`cluster.controllers.signer`). Only the leader
+runs that, so other managers forward these calls to the leader. `CAServer.run` is part of the
+leader's task group.
 
 See docs/reference/protocol.md#issuing-certificates.
 """
@@ -47,7 +48,7 @@ IDS_TRIED_MAX = 5
 RENEWALS_BURST = 20
 RENEWALS_PER_SECOND = 0.1
 _State = api.IssuanceStatus.State
-_TOKEN_CHARACTERS_MAX = 256  # a right one has fewer than 100
+_TOKEN_CHARACTERS_MAX = 256  # a valid token has fewer than 100
 
 
 class CAServer:
@@ -199,7 +200,8 @@ class NodeCA:
         if self._is_member(peer, cluster):
             return await self._renew(peer.node_id, request.csr)
         try:
-            # A wrong token costs no quorum. The error keeps it in memory while the response waits.
+            # Rejecting a wrong token needs no quorum. The error keeps the token in memory while the
+            # response is delayed.
             presented_token(self._server.store.view(), request.token[:_TOKEN_CHARACTERS_MAX])
             return await self._admit(request, peer)
         except JoinRefused as error:

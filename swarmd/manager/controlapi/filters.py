@@ -1,6 +1,6 @@
 """The filters of list requests. Pure.
 
-Of several values for one filter one must match; of several filters all must.
+An object must match every filter, and at least one value of each.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ class NodeCalls(ObjectCalls):
     """Implements GetNode, ListNodes, UpdateNode, RemoveNode."""
 
     async def get_node(self, request: api.GetNodeRequest, peer: object) -> api.GetNodeResponse:
-        """Return one node. That of a manager includes its Raft status, as this manager sees it."""
+        """Return one node. For a manager, include its Raft status as this manager sees it."""
         require_fields(request, "node_id")
         node = self.find(api.Node, request.node_id)
         response = api.GetNodeResponse(node=node)
@@ -32,7 +32,7 @@ class NodeCalls(ObjectCalls):
     async def list_nodes(
         self, request: api.ListNodesRequest, peer: object
     ) -> api.ListNodesResponse:
-        """Return all nodes that match. Those of managers include their Raft status."""
+        """Return all nodes that match. For managers, include their Raft status."""
         filters = request.filters
         found = [
             node for node in self.needs.store.view().all(api.Node) if matches_node(filters, node)
@@ -116,7 +116,7 @@ class NodeCalls(ObjectCalls):
 
 
 def _with_valid_drain(spec: api.NodeSpec) -> api.NodeSpec:
-    """Return a spec that has the label of a drain; without it if the node is made active."""
+    """Return a spec with a valid drain label, or without the label if the node becomes active."""
     try:
         parse_deadline(spec.annotations.labels)
     except ValueError as error:

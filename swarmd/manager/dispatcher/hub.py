@@ -23,8 +23,8 @@ from swarmd.manager.dispatcher.sessions import SESSION_INVALID
 # labels of a node again and again, and to tell the node costs as much as the change itself.
 IDLE_UPDATE_SECONDS = 10.0
 # Maximum number of streams of one kind per node. A further one is refused. A new stream ends the
-# older ones, but one that its node does not read stays, with a whole message of assignments in
-# memory, until its connection ends.
+# older ones, but a stream that its node does not read keeps a whole assignments message in memory
+# until the connection ends.
 STREAMS_PER_NODE_MAX = 4
 TOO_MANY_STREAMS = "too many streams from this node"
 

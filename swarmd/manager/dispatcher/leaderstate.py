@@ -313,7 +313,7 @@ class LeaderState:
             await asyncio.sleep(min(TICK_SECONDS_MAX, max(TICK_SECONDS_MIN, wait)))
 
     async def wait_to_send(self) -> None:
-        """Return when a node of a crowded swarm may be sent tasks. Call `note_sent` at once then.
+        """Wait until a node of a very large swarm may be sent tasks. Then call `note_sent`.
 
         If thousands of nodes started tasks at once, their reports would delay the heartbeats so
         much that all sessions end.
@@ -322,7 +322,7 @@ class LeaderState:
             await asyncio.sleep(0 if self.closed else self._send_at - self._clock.monotonic())
 
     def note_sent(self, tasks: int) -> None:
-        """Make the next node wait until the reports on so many new or changed tasks are handled."""
+        """Delay the next node until the reports on this many new or changed tasks are handled."""
         self._send_at = self._clock.monotonic() + tasks * TASK_SECONDS
 
     # Queues ------------------------------------------------------------------------

@@ -20,7 +20,8 @@ SESSION_INVALID = "session invalid"
 
 HEARTBEAT_SECONDS_DEFAULT = 5.0
 HEARTBEAT_JITTER_SECONDS = 0.5
-# Of all nodes together, since each costs up to 2 ms. The period of very many nodes is longer.
+# The limit for all nodes together, since a heartbeat costs up to 2 ms. In a very large swarm, the
+# heartbeat period grows to stay within it.
 HEARTBEATS_PER_SECOND_MAX = 200
 GRACE_PERIODS = 3
 GRACE_PERIODS_UNKNOWN = 6
@@ -30,7 +31,7 @@ JOIN_SECONDS_MIN = 30.0
 # A node whose connection was closed has so long to come back. Docker Engine nodes try five times by
 # then.
 RETURN_SECONDS = 4.0
-# After an announced stop of swarmd, its node has so long to come back: a minute, and time to start.
+# Seconds that a node has to return after swarmd announced a stop: one minute, plus start-up time.
 RESTART_SECONDS = 90.0
 RATE_LIMIT_SECONDS = 8.0
 REGISTRATIONS_MAX = 3
@@ -191,7 +192,7 @@ class NodeTable:
 
         They stay in the table until removed or extended. A node whose connection was closed has
         less time (see `hung_up`). But if that happened to most nodes, the network or this manager
-        is at fault, and all have the full time: it takes long until so many are back.
+        is at fault, and all have the full time: that many nodes need a long time to reconnect.
         """
         due = self._expiry.due(now)
         if 2 * len(self._closed) <= len(self._records):

@@ -233,7 +233,7 @@ def set_statuses(
 ) -> list[float]:
     """Write task reports; skip unknown tasks, and reports that contain nothing new.
 
-    Returns when the tasks were created that run now and did not run before.
+    Returns the creation times of the tasks that have just started to run.
     """
     begun, applied_at = [], timestamp(now)
     for task_id, status in statuses:

@@ -103,7 +103,7 @@ class _Entry(Struct):
     not_before: float = 0.0  # loop seconds; not planned earlier after an error
     failures: int = 0
     in_flight: bool = False  # its plan is being committed or carried out
-    again: bool = False  # became dirty while flying
+    again: bool = False  # became dirty while its plan was being executed
 
     @property
     def blank(self) -> bool:
@@ -251,8 +251,8 @@ class Reconciler:
     async def _start(self, tasks: Tasks) -> None:
         """Start one planner after another.
 
-        The first plans read all objects. After each, others may use the event loop for as long, so
-        that a new leader answers calls soon.
+        The first plans read all objects. After each one, the runner pauses for as long as the plan
+        took, so that a new leader answers calls soon.
         """
         for queue in self._queues:
             begun = self._now()

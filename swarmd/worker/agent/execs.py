@@ -1,8 +1,8 @@
-"""Runs one command in a task, between the leader's two streams for it.
+"""Runs one exec command in a task, and relays its input and output through the leader.
 
-Input is always read at once, so that signals and a hang-up never wait behind standard input that
-the command does not take. The client may therefore send only `STDIN_WINDOW_BYTES` more than the
-command has taken. Output is read only as fast as the leader takes it.
+Input is always read immediately, so that signals and a disconnect never queue behind standard input
+that the command does not read. The client may therefore be at most `STDIN_WINDOW_BYTES` ahead of
+the command. Output is read only as fast as the leader accepts it.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ EXIT_CHECK_SECONDS = 0.4
 
 
 async def serve_exec(client: RpcClient, worker: Worker, exec_id: str) -> None:
-    """Accept a command and run it. Returns when it has ended or was hung up on.
+    """Accept a command and run it. Returns when the command ends or the client disconnects.
 
-    Raises `SwarmError` if the leader does not hand it out.
+    Raises `SwarmError` if the leader does not send the command.
     """
     stream = client.server_stream("AgentBroker/AcceptExec", api.AcceptExecRequest(exec_id=exec_id))
     command = _Command(worker, exec_id)

@@ -28,7 +28,7 @@ HEALTH_OUTPUT_MAX_BYTES = 512
 class Action(enum.Enum):
     """What to do in a step for a task, such as creating its container or reporting a new status."""
 
-    REPORT = "report"  # nothing: only the status changes
+    REPORT = "report"  # only report a new status
     PREPARE = "prepare"
     START = "start"
     STOP = "stop"
@@ -61,7 +61,7 @@ def decide(task: api.Task, seen: Container | None) -> Step:
     state, desired = task.status.state, task.desired_state
     if state > S.RUNNING or desired >= S.SHUTDOWN:
         if seen is not None and seen.phase is Phase.RUNNING:
-            return STOP  # also after the task ended: managers count on its resources
+            return STOP  # even if the task has ended, because managers consider its resources free
         return REST if state > S.RUNNING else Step(Action.REPORT, S.SHUTDOWN, "shutdown")
     match state:
         case S.PREPARING:
@@ -128,7 +128,7 @@ def _exit(seen: Container) -> str:
 def failed(state: api.TaskState, error: str) -> Step:
     """Return the step that reports a failed task: REJECTED before its start, FAILED after it.
 
-    `error` may be any text; the status gets what `printable` makes of it.
+    `error` may be any text. It is cleaned and shortened by `printable`.
     """
     end = S.REJECTED if state < S.STARTING else S.FAILED
     return Step(Action.REPORT, end, error=printable(error, ERROR_MAX_BYTES))

@@ -25,7 +25,7 @@ RETRY = Backoff(base_seconds=0.5, cap_seconds=30.0)
 class Requests:
     """Serves requests in `tasks`, a group that outlasts sessions.
 
-    So the next session does not wait while the commands of the last one are hung up on.
+    So a new session does not have to wait until the previous session's commands have ended.
     """
 
     def __init__(self, worker: Worker, tasks: Tasks) -> None:

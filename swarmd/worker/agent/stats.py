@@ -16,14 +16,15 @@ from swarmd.worker.executor.usage import Sample, host_sample, usage_between
 
 log = logging.getLogger(__name__)
 
-# The use of CPU is the difference of two samples. That of the last report serves as the first one
-# up to this age, so a client that polls causes one sample each time.
+# CPU usage is the difference between two samples. The previous report's sample is reused as the
+# first one up to this age, so a polling client causes only one new sample per request.
 SAMPLE_AGE_MAX_SECONDS = 20.0
 SAMPLE_INTERVAL_SECONDS = 0.5
-# A container that takes longer is left out. Docker 20.10 responds for all at once, once a second.
+# A container whose stats take longer is left out. Docker Engine 20.10 collects the stats of all
+# containers together, once per second.
 SAMPLE_TIMEOUT_SECONDS = 2.5
 SAMPLES_AT_ONCE_MAX = 128
-_HOST = ""  # in the place of a task's id
+_HOST = ""  # the key of the host's sample, among task ids
 
 
 class StatsCollector:
@@ -36,7 +37,7 @@ class StatsCollector:
         self._limit = asyncio.Semaphore(SAMPLES_AT_ONCE_MAX)
 
     async def report(self) -> api.ReportStatsRequest:
-        """Return the use of the host, and of each task that has a running container."""
+        """Return the resource usage of the host, and of each task that has a running container."""
         states = (api.TaskState.STARTING, api.TaskState.RUNNING)
         tasks = [
             task for task in self._worker.assigned.tasks.values() if task.status.state in states

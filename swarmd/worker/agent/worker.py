@@ -228,7 +228,7 @@ class Runner:
             if task is not None and not ended and isinstance(failure, TaskFailed):
                 await self._fail(task, failure)
                 continue
-            if task is not None and ended:  # secrets do not wait for an engine
+            if task is not None and ended:  # erase secrets even if the engine is unavailable
                 self._executor.erase_secrets(self.id)
             log.log(logging.DEBUG if attempt else logging.WARNING, "task %s: %s", self.id, failure)
             await until(self._ended, RETRY.delay(attempt, self._worker.entropy))

@@ -442,7 +442,7 @@ class ContainerAttacher:
         await self._verify(info["Id"], endpoints)
 
     async def _attach_again(self, key: str, copy: str) -> api.Task:
-        """Attach to the original of `copy` or, if that was removed, to a network of its name."""
+        """Attach to the original of `copy` or, if it was removed, to a network of the same name."""
         name, network_id = original_of(copy) or (copy, copy)
         for target in (network_id, name):
             with suppress(NotFound):
@@ -502,7 +502,8 @@ class ContainerAttacher:
         found = [
             container for container in found or () if not task_by_name(container)
         ]  # an image can have the label
-        # The oldest: the label is copied to containers made from a commit of it.
+        # Take the oldest container, because `docker commit` copies the label to images and their
+        # containers.
         return await self._inspect(found[-1]["Id"] if found else key)
 
     async def _inspect(self, container: str) -> Json | None:

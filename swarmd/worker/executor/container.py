@@ -236,7 +236,8 @@ def with_legacy_binds(host_config: Json, *, podman: bool = False) -> Json:
             mistreated = options.keys() == {"Propagation", "CreateMountpoint"}
         if mistreated and ":" not in paths and mount["Source"].startswith("/"):
             mode = "ro" if mount["ReadOnly"] else "rw"
-            # Without the word, an engine chooses rslave for a source that contains its own files.
+            # Without an explicit propagation mode, an engine chooses rslave for a source that
+            # contains its own files.
             mode += "" if options["Propagation"] == "rprivate" else f",{options['Propagation']}"
             binds.append(f"{mount['Source']}:{mount['Target']}:{mode}")
         else:
@@ -278,7 +279,7 @@ def _volume(options: api.Mount.VolumeOptions) -> Json:
 def tmpfs_options(text: str) -> Any:
     """Parse tmpfs options: a JSON list of lists of one or two strings.
 
-    None if there are none, or the text is no JSON.
+    None if there are none, or the text is not JSON.
     """
     try:
         return json.loads(text) if text else None

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 # Managers may give out an address again while its last container still stops.
 ADDRESS_TIMEOUT_SECONDS = 60.0
 ADDRESS_RETRY_SECONDS = 0.5
-# How Docker and Podman say it.
+# The error texts of Docker Engine and Podman for an address that is in use.
 _SUBNET_TAKEN = ("overlaps", "failed to allocate gateway", "already used")
 # Engine 28 and newer put other words before this. A busy host port has "address" in lower case.
 _ADDRESS_TAKEN = ("Address already in use", "is already allocated to container")
@@ -112,7 +112,7 @@ class NetworkCopies:
     async def start(
         self, info: Json, endpoints: Sequence[LocalEndpoint], start: Callable[[], Awaitable[object]]
     ) -> None:
-        """Connect a container and call `start`, again if the cause of its failure passes."""
+        """Connect a container and call `start`. Retries after temporary failures."""
         deadline = asyncio.get_running_loop().time() + ADDRESS_TIMEOUT_SECONDS
         overlays = [endpoint for endpoint in endpoints if endpoint.interface is not None]
         renewed = False
@@ -208,7 +208,7 @@ class NetworkCopies:
         return True
 
     async def _post(self, path: str, body: Json) -> None:
-        """Send a request whose response matters only as an error: Podman's "OK" is no JSON."""
+        """Send a request, and ignore a successful response's body: Podman's "OK" is not JSON."""
         client = self._calls().client
         head, data = await client.call("POST", path, json.dumps(body).encode(), "application/json")
         if head.status >= HTTPStatus.BAD_REQUEST:

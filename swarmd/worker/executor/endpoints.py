@@ -1,7 +1,7 @@
-"""What this node's containers are to be in their overlay networks, kept in step with the service.
+"""The desired overlay endpoints of this node's containers, synced to the network service.
 
-Only `require` fails when the network service is away. Every other change is remembered and sent
-by `sync` later, so that a restart of the service never costs a running task.
+Only `require` fails when the network service is unavailable. Every other change is remembered and
+sent by `sync` later, so that a restart of the service never fails a running task.
 """
 
 from __future__ import annotations
@@ -25,9 +25,11 @@ from swarmd.worker.network.protocol import Port, TaskConfig, TaskResult, TaskSta
 
 log = logging.getLogger(__name__)
 
-# Between the withdrawal of a task and its stop, so that all nodes have heard of it. As in Docker.
+# The delay between withdrawing a task and stopping it, so that all nodes learn of the withdrawal.
+# Docker Engine has the same delay.
 DRAIN_SECONDS = 2.0
-# For the service to start, and for the manager to give this node its address in a new network.
+# How long to wait for the network service to start, and for the manager to give this node its
+# address in a new network.
 REQUIRE_TIMEOUT_SECONDS = 60.0
 RETRY_SECONDS = 0.5
 # A task is stopped and its state reported even if the service hangs.

@@ -269,7 +269,7 @@ class EngineExecutor:
                 with translated(gone_is_fine=True):
                     await self._calls().delete(_path(info), v=1, force=1)
         except SwarmError:
-            self._files.remove(task_id)  # secrets do not wait for an engine
+            self._files.remove(task_id)  # even if the engine is unavailable
             raise
         self._files.remove(task_id)
         with translated():

@@ -13,7 +13,7 @@ from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.networks import is_predefined
 from swarmd.worker.executor.container import HOST, Json, tmpfs_options
 
-# The Docker Engine that first had a version of the API.
+# The Docker Engine release that introduced each API version.
 _ENGINES = {(1, 44): 25, (1, 45): 26, (1, 46): 27}
 _LIMITS = {
     "Memory": "--limit-memory",

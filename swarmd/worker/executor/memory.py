@@ -112,11 +112,11 @@ def _write(path: Path, file: File) -> None:
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
     with os.fdopen(fd, "wb") as stream:
         stream.write(file.data)
-        os.fchmod(fd, file.mode)  # first: afterwards it would need CAP_FOWNER, too
+        os.fchmod(fd, file.mode)  # before the owner changes, or it would need CAP_FOWNER
         try:
             os.fchown(fd, file.uid, file.gid)
         except PermissionError:
-            # The mount is read-only, so the owner decides nothing if everybody may read.
+            # The mount is read-only, so the owner does not matter if the file is world-readable.
             if file.mode & _READABLE_BY_ALL != _READABLE_BY_ALL:
                 raise TaskFailed(
                     f"{file.path} cannot be given to {file.uid}:{file.gid}: swarmd lacks the "

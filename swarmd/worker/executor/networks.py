@@ -73,7 +73,8 @@ def overlay_endpoints(
             "Options": dialect.macvlan_options(interface.parent, interface.macvlan_mode),
             "IPAM": {"Config": [pool]},
         }
-        # Always with a MAC: since version 28 the engine would draw one that no peer knows.
+        # Always set the MAC address. Docker Engine 28 and later would choose a random one, which no
+        # peer knows.
         address = {"IPv4Address": str(interface.address)}
         endpoint = {"IPAMConfig": address, "MacAddress": interface.mac}
         is_foreign = bool(config.service_id and attachment.rank)
@@ -214,7 +215,7 @@ def _multihomed_sysctls(host: Json) -> Json:
     # A reply may leave by another interface than the request came in.
     sysctls = {"net.ipv4.conf.all.rp_filter": "2"}
     # Forwarding is inherited from the host, and would let each neighbour send into the container's
-    # other networks. A VPN, which can be told by its capability, relies on it.
+    # other networks. A VPN, which is recognised by its capability, relies on it.
     added = {str(name).upper().removeprefix("CAP_") for name in host.get("CapAdd") or ()}
     if not (host.get("Privileged") or added & {"NET_ADMIN", "ALL"}):
         sysctls["net.ipv4.ip_forward"] = "0"

@@ -73,7 +73,7 @@ def network_of(network: api.Network, default_mtu: int = 0) -> Network:
         underlay_mtu=int(mtu) or 1500,
         domains=container_domains(network),
     )
-    try:  # as the service will: it would reject the node's whole configuration for one network
+    try:  # validate here, or one bad network would make the service reject all of them
         return protocol.decode(protocol.encode(found), Network)
     except InvalidArgument as error:
         raise ValueError(f"the network {name} has an unusable value: {error.message}") from error

@@ -1,4 +1,4 @@
-"""Tells the containers that this daemon made from all others.
+"""Distinguishes the containers that this daemon created from all others.
 
 Labels alone prove nothing: an image can carry any label, and `docker commit` copies those of a
 task. So the executor keeps a record of each container. Where there is none (the state directory
@@ -29,7 +29,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     """What was made for one task."""
 
     name: str
-    container_id: str = ""  # empty until the engine has told it
+    container_id: str = ""  # empty until the engine has returned the id
     abandoned: bool = False  # the node has left the task's swarm
 
 
@@ -82,7 +82,7 @@ class Records:
 
 
 def path_below(directory: Path, task_id: str) -> Path:
-    """Return the path for a task in `directory`. Raises `TaskFailed` if the id is no plain name."""
+    """Return a task's path in `directory`. Raises `TaskFailed` unless the id is a plain name."""
     if not _FILE_NAME.fullmatch(task_id):
         raise TaskFailed(f"{task_id!r:.80} is not the id of a task")
     return directory / task_id

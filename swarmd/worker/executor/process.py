@@ -1,8 +1,8 @@
 """A command in a container, run through the exec API of a Docker Engine or Podman.
 
-That API cannot signal a command, and leaves it running when its client goes. It only tells the
-process id on the host. Runtimes make that process the leader of a session and a process group, so
-signals go there: directly if this daemon may do that, and otherwise by `kill` in the container.
+That API cannot signal a command, and leaves it running when its client disconnects. It only reports
+the process id on the host. Runtimes make that process the leader of a session and a process group,
+so signals go there: directly if this daemon may do that, and otherwise by `kill` in the container.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from swarmd.worker.executor.client import translated
 log = logging.getLogger(__name__)
 
 CHUNK_BYTES = 64 << 10
-# From SIGHUP to SIGKILL, for a command whose client has gone.
+# Seconds between SIGHUP and SIGKILL for a command whose client has disconnected.
 HANGUP_GRACE_SECONDS = 3.0
 SIGNAL_TIMEOUT_SECONDS = 10.0
 INSPECT_TIMEOUT_SECONDS = 0.75
@@ -38,7 +38,7 @@ POLL_FIRST_SECONDS, POLL_MAX_SECONDS = 0.005, 0.25
 # What a terminal would send to all processes of a job. Other signals go to the command alone.
 GROUP_SIGNALS = ("HUP", "INT", "QUIT", "TERM", "KILL")
 SIGNALS = (*GROUP_SIGNALS, "USR1", "USR2")
-# Engines always look for some keys that detach. Their default would swallow Ctrl-P in a shell.
+# Detach keys cannot be disabled, and the engine's default ones would swallow Ctrl-P in a shell.
 DETACH_KEYS = ",".join(["ctrl-^", "ctrl-_", "ctrl-]", "ctrl-_"] * 4)
 _FRAME_HEADER_BYTES = 8
 # Sets $p to the process that has no parent in the container, and the mark in its environment.
@@ -62,7 +62,7 @@ class EngineProcess:
         self._spec = spec
         self._mark = f"SWARMD_EXEC_ID={new_id(SystemEntropy())}"
         self._has_terminal = spec.HasField("terminal")
-        self._path = ""  # of the exec, from when it may have started until it is known to be over
+        self._path = ""  # the exec's API path while it may be running
         # Not an asyncio stream: that drops unread output when a write fails, as with `head`.
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         self._received = bytearray()
@@ -150,10 +150,11 @@ class EngineProcess:
         return data
 
     async def write(self, data: bytes) -> None:
-        """Write to the command's standard input; b"" ends it. What it does not take is dropped."""
+        """Write to the command's standard input; b"" closes it. Unread input is dropped."""
         with suppress(OSError):
             if data or self._has_terminal:
-                # With a terminal, an engine would end the output too. So Ctrl-D is typed.
+                # With a terminal, closing the input would also end the output, so send Ctrl-D
+                # instead.
                 await asyncio.get_running_loop().sock_sendall(self._socket, data or b"\x04")
             else:
                 self._socket.shutdown(socket.SHUT_WR)
@@ -207,7 +208,7 @@ class EngineProcess:
         inner = pid if shares_pids else _pid_in_container(pid)
         script = f"p={inner}; " if inner > 1 else _FIND_BY_MARK.format(mark=self._mark)
         script += f"kill -{name} -$p || " * (name in GROUP_SIGNALS) + f"kill -{name} $p"
-        # Attached: Podman tells the exit code of a detached command only minutes later.
+        # Run attached, because Podman reports a detached command's exit code only minutes later.
         spec = api.ExecSpec(command=["sh", "-c", script], user=self._spec.user)
         kill = EngineProcess(self._calls, self._container, spec)
         with suppress(SwarmError), kill._socket:
@@ -221,7 +222,8 @@ class EngineProcess:
     async def close(self) -> None:
         """Disconnect. A command that still runs first gets SIGHUP, and SIGKILL if it stays.
 
-        In this order a command does not take input that was cut off for complete.
+        The signals come first, so that the command does not mistake truncated input for complete
+        input.
         """
         with self._socket:
             if not self._path:

@@ -112,8 +112,8 @@ def own_mac(settings: Json) -> str | None:
 def is_needed(task: api.Task, info: Json) -> bool:
     """True if a container has the attachment `task`, and is to keep it.
 
-    A stopped container gives its address back, unless the user chose that, or the engine may start
-    the container by itself.
+    A stopped container releases its address, unless the user chose the address or the engine may
+    restart the container automatically.
     """
     attachment = task.networks[0]
     _, settings = copies_of(info).get(attachment.network.id, ("", None))

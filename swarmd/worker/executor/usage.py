@@ -1,4 +1,4 @@
-"""The use of CPU and memory, from an engine's stats of a container and from /proc. No I/O."""
+"""CPU and memory usage, from an engine's stats of a container and from /proc. No I/O."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarmd.gocompat.times import parse_time
 class Sample(Struct, frozen=True):
     """The counters of a container or a host at one moment."""
 
-    time_nanos: int  # on any clock that the next sample has too
+    time_nanos: int  # any clock, as long as all samples use the same one
     cpu_nanos: int  # used since the start
     memory_bytes: int
     pids: int = 0
@@ -46,7 +46,7 @@ def host_sample(stat: str, meminfo: str, ticks_per_second: int, time_nanos: int)
 
 
 def usage_between(before: Sample, after: Sample) -> api.Usage:
-    """Return the mean use of CPU between two samples, and the other figures of the later one."""
+    """Return the mean CPU usage between two samples, and the other values of the later sample."""
     elapsed, used = after.time_nanos - before.time_nanos, after.cpu_nanos - before.cpu_nanos
     return api.Usage(
         nano_cpus=used * SECOND // elapsed if elapsed > 0 and used > 0 else 0,

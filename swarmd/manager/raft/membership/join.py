@@ -57,7 +57,7 @@ class Joiner(StoredManagers, Protocol):
         ...
 
     def found_at(self, node_id: str, addr: str) -> None:
-        """Learn that the node `node_id` is at `addr` now. The node itself has said so."""
+        """Record that the node `node_id` has reported its new address `addr`."""
         ...
 
     async def has_asked(self) -> bool:
@@ -73,7 +73,7 @@ class Joiner(StoredManagers, Protocol):
         ...
 
     async def accept(self, raft_id: int) -> None:
-        """Learn that this node is the Raft member `raft_id`; called before its log is opened."""
+        """Record that this node is the Raft member `raft_id`; called before its log is opened."""
         ...
 
 
@@ -155,7 +155,7 @@ def _ends(error: SwarmError, unsure: bool) -> bool:
     `unsure`: an earlier request may have succeeded although its response was lost.
     """
     if isinstance(error, LogLost) or error.code is Code.PERMISSION_DENIED:
-        return True  # only said to nodes that are not members
+        return True  # only non-members get this error
     return is_final(error) and not unsure
 
 
@@ -216,7 +216,7 @@ async def _give_up(client: RpcClient, raft_id: int) -> None:
 
     The leader still lists that member, and has answered the request to join with its id. But this
     node no longer knows what it voted for and acknowledged under that id. If it continued, an entry
-    that the others take for safe could disappear. So it joins again under a new id.
+    that the others consider committed could disappear. So it joins again under a new id.
     """
     log.warning("the log of raft member %x, which this node was, is lost: it starts over", raft_id)
     request = api.LeaveRequest(node=api.RaftMember(raft_id=raft_id))

@@ -26,9 +26,9 @@ LEAVE_SECONDS = 25.0  # for the leader's response, as for a join
 class OwnRemoval:
     """Decides whether to believe other members which say that this manager was removed.
 
-    It believes the last leader. Without a leader it also believes so many members that the others
-    cannot elect one with it, and after a long time any member. Once it knows of its removal, it
-    believes anybody.
+    A report from the last leader is always believed. Without a leader, reports are believed if the
+    remaining members are too few to elect one, or if there has been no leader for a long time. Once
+    this manager knows of its removal, it believes any member.
     """
 
     def __init__(self, raft: RaftNode) -> None:
@@ -63,7 +63,7 @@ class OwnRemoval:
             )
 
     def _gets_no_leader(self) -> bool:
-        """True if the members that have not spoken of a removal are too few, or silent for long."""
+        """True if the members that reported no removal are too few, or elect no leader in time."""
         if self._raft.leader() is not None:
             return False
         members = self._raft.membership.known_ids()

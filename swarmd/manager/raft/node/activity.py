@@ -21,8 +21,8 @@ LEAVING_TICKS_MAX = 60 * PARTS
 class PeerActivity:
     """Which members have answered this leader since it was elected.
 
-    That a message could be sent to a member proves less: a frozen host still accepts messages for a
-    while.
+    A successful send proves less than a response, because a frozen host still accepts messages for
+    a while.
     """
 
     def __init__(self) -> None:

@@ -36,7 +36,7 @@ class MemberFiles(Struct, frozen=True):
     """Where a member keeps its raft state, its identity, and the keys for the files.
 
     `joined`: the leader's response to Join; if it is None and there is no state, a new cluster is
-    created. `alone`: make the member of an existing state its cluster's only one (`forcing`).
+    created. `alone`: make the member of an existing state its cluster's only one (`forcenew`).
     `opened` is called in the log's thread with this member's raft id, once its log is on disk and
     before the member votes or acknowledges anything.
     """

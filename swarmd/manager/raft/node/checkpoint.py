@@ -72,7 +72,7 @@ def write_log(
     """Create a log from a backup, with this manager as the only member, under a new raft id.
 
     `raft_id` is the member that took the backup. The log contains the removal of all earlier
-    members from the start, as after `--force-new-cluster` (see `forcing`). If that were written
+    members from the start, as after `--force-new-cluster` (see `forcenew`). If that were written
     later, a crash in between would leave this manager as an outdated member of the old group.
     Blocks. Raises `FailedPrecondition`; then nothing was written.
     """

@@ -177,7 +177,7 @@ class RaftNode:
         )
 
     def _reaches(self, raft_id: int) -> bool:
-        """Whether messages reach a member. Between leader and follower, one must have come back."""
+        """Whether a member is reachable. Between leader and follower, that requires a response."""
         heard = self._role is not Role.LEADER or self._activity.recent(raft_id)
         silent = raft_id == self._lead and self._timers.misses_leader(self._raw)
         return heard and not silent and self._transport.active(raft_id)
@@ -512,9 +512,7 @@ class RaftNode:
         self._applied = entry.Index
         is_first, self._applied_term = entry.Term > self._applied_term, entry.Term
         if self._removal_grace.begun and is_first and not self._members.is_removed(self.id):
-            self._removal_grace = (
-                RemovalGrace()
-            )  # the group goes on with this member: it was told wrongly
+            self._removal_grace = RemovalGrace()  # the report of this member's removal was wrong
             self._listeners.call()
         leads = self._role is Role.LEADER and not self._removal_grace.begun
         if leads and not self._signalled and entry.Term == self._term:
@@ -565,7 +563,7 @@ class RaftNode:
         self._listeners.call()
 
     def _campaign_when_alone(self, raw: RawNode) -> bool:
-        """After a start, let an only member elect itself at once. True if an election has begun."""
+        """After a start, let a sole member elect itself at once. True if an election has begun."""
         if not self._may_campaign or not len(self._members):
             return False
         self._may_campaign = False

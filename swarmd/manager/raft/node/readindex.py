@@ -73,7 +73,7 @@ class ReadIndexer:
             self._begin(raw)
 
     def observe(self, raw: RawNode, found: Sequence[ReadState] = ()) -> bool:
-        """Call back who waits for the current round of heartbeats, if a quorum has answered it.
+        """Notify the callers that wait for the current heartbeat round, if a quorum has responded.
 
         The core reports that by a `ReadState`, either in `found` or not yet taken from the core. If
         others have asked meanwhile, this begins the next round for them and returns True: its

@@ -75,14 +75,14 @@ class Snapshotter:
         self.log_bytes = log_bytes  # of entries since the last snapshot
         self._snapshot_bytes = len(storage.snapshot().data)
         self._seen = 0  # index of the last applied entry at the last tick
-        self._quiet = 0  # number of ticks' parts since it changed
+        self._quiet = 0  # core ticks since `_seen` changed
 
     def note_appended(self, entries: Sequence[raftpb.Entry]) -> None:
         """Add the size of new entries to the size of the log."""
         self.log_bytes += sum(len(entry.Data) for entry in entries)
 
     def tick(self, applied: int) -> None:
-        """Notice whether the member is idle. Called for each part of a tick.
+        """Detect whether the member is idle. Called once per core tick.
 
         `applied`: index of the last applied entry.
         """

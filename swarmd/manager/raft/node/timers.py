@@ -32,8 +32,9 @@ QUICK_LEADER = Timing(STOCK_ELECTION, FAST_HEARTBEAT)
 # would still trust the leader and refuse their votes. If two candidates split the votes, each tries
 # again after 0.3 to 0.6 s.
 FAST_FOLLOWER = Timing(FAST_ELECTION, FAST_HEARTBEAT, (PARTS + 1, PARTS + 4), (3, 6))
-# How long a leader sends fast heartbeats in a group that is not fast, in core ticks (3 s): after it
-# was fast, until all followers know; after its election or a join, so that members catch up sooner.
+# How long a leader sends fast heartbeats although its group does not use fast failover, in core
+# ticks (3 s). It does so after fast failover ends, until all followers know that. It also does so
+# after an election or a join, so that members catch up sooner.
 EAGER_TICKS = 3 * PARTS
 # Maximum time without any leader, in core ticks (60 s). After that a member returns to SwarmKit
 # timing, because the group may have changed.
@@ -63,8 +64,8 @@ class RaftTimers:
         self._allowed = allowed
         self._stock: set[int] = set()  # as leader: members whose last response had no mark
         self._enough = False  # as leader: the others could replace it without a SwarmKit vote
-        self._voters: Collection[int] = ()  # as leader: the voters at the last look
-        self._eager = 0  # as leader: for so many ticks it sends fast heartbeats
+        self._voters: Collection[int] = ()  # as leader: the voters at the last check
+        self._eager = 0  # as leader: the remaining ticks of fast heartbeats
         # The last message of a leader was marked "fast". True at first: when a whole group starts,
         # there is no leader to wait for. When there is one, its members refuse the pre-vote.
         self._leader_allows_fast = allowed

@@ -26,7 +26,7 @@ class Transport(Protocol):
 
 
 class NoTransport:
-    """The transport of an only member: there is no other one to reach."""
+    """The transport of a single-member group, which has no peers to reach."""
 
     def send(self, messages: Sequence[raftpb.Message]) -> None:
         """Drop the messages."""

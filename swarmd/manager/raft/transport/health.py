@@ -7,7 +7,7 @@ from swarmd.base.errors import SwarmError
 from swarmd.rpc.peer import RpcClient
 
 _Status = api.HealthCheckResponse.ServingStatus
-# gRPC's own health protocol has a number more than swarmkit's.
+# gRPC's standard health protocol has one more status value than SwarmKit's.
 _NAMES: dict[int, str] = {number: name for name, number in _Status.items()}
 
 

@@ -34,7 +34,8 @@ DIAL_BACK_SECONDS = 5.0
 CANNOT_DIAL_BACK = (
     "could not connect to prospective new cluster member using its advertised address"
 )
-# Begins the rejection of a node that does not know all members. A node id and an address follow.
+# The prefix of the error for a joining node that does not know all members. A node id and an
+# address follow it.
 UNKNOWN_MANAGER = "the joining node does not know this manager yet: "
 
 CheckAddress = Callable[[str, float, str], Awaitable[None]]
@@ -92,7 +93,7 @@ class RaftMembershipService:
             raise FailedPrecondition(NOT_YET_MEMBER)
         known = self._node.membership.of_node(peer.node_id)
         leads = self._node.is_leader()
-        # Only the leader can tell whether the manager that forwarded a call still is one.
+        # Only the leader can tell whether the node that forwarded a call is still a manager.
         if not leads and (known is None or peer.forwarded_by or self._node.leader() is not None):
             raise FailedPrecondition(LOST_LEADERSHIP)
         if known is None:

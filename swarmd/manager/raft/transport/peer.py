@@ -34,8 +34,9 @@ REMOVED = "raft: member was removed from the cluster"
 
 QUEUE_MESSAGES_MAX = 4096
 SEND_SECONDS = 2.0  # limit without progress: per piece of a snapshot, and per response
-# Maximum seconds that a lone commit index waits for entries to travel with. Under load this halves
-# the number of calls. The followers of an idle leader learn of a commit later by this time.
+# Maximum seconds that a new commit index is held back, so that it can be sent together with
+# entries. Under load this halves the number of calls. When the leader is idle, followers learn of a
+# commit this much later.
 COMMIT_NOTICE_SECONDS = 0.05
 IDLE_SECONDS = 5.0  # interval of checks for an unreachable peer without messages
 REDIAL = Backoff(base_seconds=0.1, cap_seconds=1.0)

@@ -1,4 +1,4 @@
-"""The service Raft: receives messages from other members, and tells the addresses of members.
+"""The service Raft: receives messages from other members, and resolves member addresses.
 
 A successful response means "received", not "accepted": errors of Raft are not returned to the
 sender. The only exception: a member that was removed gets an error, on which its manager stops.

@@ -98,8 +98,8 @@ class Peers:
     def found_at(self, member: api.RaftMember, addr: str) -> None:
         """Dial a member at `addr` from now on, until the member list changes its address.
 
-        Only for a member that has responded there with its own certificate. A change of the list
-        needs a leader, and to elect one may need the vote of this member.
+        Call this only for a member that has responded there with its own certificate. Changing the
+        member list requires a leader, and electing one may require this member's vote.
         """
         if self.address(member) != addr:
             log.info("raft peer %x is at %s now, not at %s", member.raft_id, addr, member.addr)
@@ -145,7 +145,8 @@ class Peers:
             return await self._dial(addr, node_id)
         try:
             return await self._dial(found.now, node_id)
-        except BaseException:  # also when cancelled: a connection waits less long than a dial
+        # Includes cancellation: the caller's timeout is shorter than the dial's.
+        except BaseException:
             found.now, found.other = found.other, found.now
             raise
 

@@ -107,7 +107,7 @@ class RaftDisk:
         files: Files | None = None,
         segment_bytes: int = SEGMENT_BYTES,
     ) -> RaftDisk:
-        """Create the log of `member`. A crash leaves it with its first records, or not at all.
+        """Create the log of `member` atomically, together with its first records.
 
         `snapshot` (not encrypted): the state before `entries`; None if they begin with the first
         one.

@@ -1,9 +1,9 @@
-"""Reads segments of the write-ahead log, and tells an interrupted write from damage.
+"""Reads segments of the write-ahead log, and distinguishes an interrupted write from damage.
 
 After a crash, the last write may be incomplete: some of its sectors read as zero, or the file ends.
 It was never acknowledged, so the log ends before it. Any other record that does not verify was
 complete once and may have been acknowledged. Then loading fails and names the place. `_Scan._torn`
-makes the decision; in case of doubt it is damage.
+makes the decision, and assumes damage if in doubt.
 """
 
 from __future__ import annotations
