@@ -24,7 +24,7 @@ DOCKER_COMMAND_HINT = (
 )
 EXEC_HINT = "For a task on any node: swarmctl task exec -it SERVICE sh"
 RESTART_HINT = "Use `swarmctl service update --force SERVICE`, which replaces its tasks in turn."
-# Commands that people try, by their group and name, and what they are looking for.
+# Hints for commands that users often try but that do not exist, by group and name.
 COMMAND_HINTS = {
     ("swarmctl", "logs"): "Use `swarmctl service logs SERVICE` or `swarmctl stack logs STACK`.",
     ("swarmctl", "ps"): "Use `swarmctl task ls` for all tasks, or `swarmctl service ps SERVICE`.",

@@ -200,7 +200,8 @@ class Client:
     ) -> Response:
         """Send a POST request with a tar stream. It stops early if the daemon responds early."""
         target = f"/v{self.api_version}{path}?{urlencode(query)}"
-        # After a first response, TLS has no session tickets left that would look like a second.
+        # Wait for a first response. Before it, a TLS session ticket could be mistaken for an early
+        # response.
         self._send("GET", "/_ping").content()
         connection = self._connection
         try:

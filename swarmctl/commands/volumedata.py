@@ -71,7 +71,7 @@ def export(client: Client, name: str, node: str | None, output: str | None) -> N
 
 @contextmanager
 def _destination(output: str | None) -> Iterator[IO[bytes]]:
-    """Yield where to write. A file gets its name only if the block has ended well."""
+    """Yield the output stream. A file gets its final name only if the block succeeds."""
     try:
         if not output:
             yield sys.stdout.buffer

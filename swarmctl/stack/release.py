@@ -184,7 +184,7 @@ def _logins(steps: list[Step], report: Report, *, send: bool) -> dict[str, dict[
 def _attempt_when_unlocked(
     client: Client, name: str, settings: Settings, attempt: Callable[[Json | None], Release]
 ) -> Release:
-    """Call `attempt` with the stack's history while no other deploy writes, until it is first."""
+    """Call `attempt` with the history once the stack is unlocked. Retry if another deploy wins."""
     read = revisions.read_history if settings.dry_run else revisions.wait_until_unlocked
     for _ in range(ATTEMPTS_MAX - 1):
         try:
@@ -267,13 +267,13 @@ def _write_and_wait(client: Client, release: Release, settings: Settings) -> lis
 
 
 def _is_undoable(release: Release) -> bool:
-    """A deploy without changes is taken back only if it repeats one that has not succeeded."""
+    """A deploy without changes is rolled back only if it repeats an unsuccessful one."""
     before = (release.history or {}).get("Outcome", "")
     return bool(release.number) or before not in ("", "succeeded", "found")
 
 
 def _undo(client: Client, release: Release, settings: Settings) -> str:
-    """Roll the stack back after a failed deploy, and return the last words of the command."""
+    """Roll the stack back after a failed deploy, and return the command's final message."""
     name, number = release.stack.name, release.number or (release.history or {})["Revision"]
     back = Settings(
         message=f"--atomic: revision {number} has failed",

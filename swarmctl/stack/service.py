@@ -374,7 +374,8 @@ class ServiceConverter:
             for address in named
         }
         if self._context.has_docker_nodes and {port.address for port in bound} == {"0.0.0.0"}:
-            # Files often have this address for "all". It must not keep a service off those nodes.
+            # Files often use this address to mean all addresses. It must not restrict the nodes of
+            # a service.
             self._warn("ports", "0.0.0.0 includes IPv6, because this swarm has Docker Engine nodes")
             bound = set()
         return sorted(ports, key=lambda port: int(port.get("PublishedPort", 0))), sorted(bound)

@@ -1,7 +1,7 @@
 """Reads and checks a tar stream piece by piece, in bounded memory and without any I/O.
 
 `tarfile` decodes and encodes the headers. Its own reader cannot be used: it blocks, keeps all
-members, reads extended headers of any size, and takes a stream that is cut short for a whole one.
+members, reads extended headers of any size, and treats a truncated stream as complete.
 """
 
 from __future__ import annotations

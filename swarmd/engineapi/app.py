@@ -232,7 +232,7 @@ class EngineAPI:
             return response
         if request.method == "GET":
             return call.replies.error(429, _TOO_MUCH_DATA.format(user))
-        return call.replies.empty(response.status)  # an error would deny a change that was made
+        return call.replies.empty(response.status)  # an error would hide that the change was made
 
     async def _try_probe(self) -> None:
         try:

@@ -48,7 +48,7 @@ _WRITES: dict[type[Message], tuple[Literal["create", "update", "remove"], Object
     api.CreateNetworkRequest: ("create", NETWORK),
     api.RemoveNetworkRequest: ("remove", NETWORK),
 }
-# These wait for nodes, and cost the leader little meanwhile.
+# These calls mostly wait for nodes, and put little load on the leader.
 _READS_AT_NODES = ("TaskControl/GetStats", "VolumeControl/GetVolumeSizes")
 _READS = ("Control/Get", "Control/List", *_READS_AT_NODES)
 _ROLLBACK = api.UpdateConfig.FailureAction.ROLLBACK

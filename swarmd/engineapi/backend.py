@@ -268,7 +268,7 @@ class Backend(Protocol):
         """Call `function` with the local manager's copy of the store, and return its result.
 
         This needs no leader, but the copy may lag. Nothing is removed from the objects: a secret
-        has its data. Raises `Unavailable` while there is not a manager.
+        has its data. Raises `Unavailable` while no manager runs here.
         """
         ...
 
@@ -326,6 +326,6 @@ class Backend(Protocol):
     def task_changes(self) -> AbstractContextManager[TaskWatch]:
         """Watch the tasks in the local manager's state, within a `with` block; needs no leader.
 
-        Raises `SwarmError` if there is not a manager.
+        Raises `SwarmError` if there is no manager.
         """
         ...

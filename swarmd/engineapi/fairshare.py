@@ -68,7 +68,7 @@ class _Turns:
 
 
 class LeaderCalls:
-    """Lets one call go to the leader at a time. After a slow one, the next waits as long again."""
+    """Allows one call to the leader at a time. A slow call is followed by an equal pause."""
 
     def __init__(self) -> None:
         self._turns = _Turns()

@@ -96,7 +96,7 @@ class SwarmNode:
         self._readdress = readdress
         self._executor = SerialExecutor("node-state")
         self._tasks: Tasks | None = None
-        self._membership_task: asyncio.Task[Any] | None = None  # or that of a join before it
+        self._membership_task: asyncio.Task[Any] | None = None  # or the task of a pending join
         # Only one command runs at a time. Each has a time limit, so this lock is always released.
         self._command = asyncio.Lock()
         self._state = SwarmState.INACTIVE
@@ -108,7 +108,7 @@ class SwarmNode:
         """
         self.joined_drained = False
         """True if the last join asked for the availability drain, though the operator did not."""
-        self._join_handshake_error = ""  # that has ended the last join
+        self._join_handshake_error = ""  # the error that ended the last join
         self._join_wait_over = asyncio.Event()
         self.membership: Membership | None = None
         self.settings = NodeSettings()

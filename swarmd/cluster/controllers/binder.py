@@ -36,7 +36,7 @@ RECHECK_SECONDS = 5.0
 
 
 class VolumeBinder(Planner):
-    """Stores the bindings that the tasks of one service show. A key is a service's id."""
+    """Derives bindings from the tasks of one service, and stores them. A key is a service's id."""
 
     name = "volume-binder"
     owns = {"Extension", "Resource", "Resource.payload"}
@@ -83,11 +83,11 @@ class VolumeBinder(Planner):
 def _bound(
     bindings: Bindings, volume: str, service: api.Service, tasks: Sequence[api.Task]
 ) -> Binding | None:
-    """Return the binding that the `tasks` of a service with one replica show, if they show one."""
+    """Return the binding that follows from the `tasks` of a single-replica service, if any."""
     binding, name = bindings.get(volume), service.spec.annotations.name
     own, running = binding.node_of(name), {task.node_id for task in tasks if holds_node(task)}
     if not own and binding.abandoned and all(map(was_rejected_by_node, tasks)):
-        return binding  # It lacks the copy without data, which only these tasks can tell.
+        return binding  # It omits the copy without data, which only these tasks reveal.
     if len(running) > 1 or (own and name in binding.scaled_out and running != {own}):
         return None
     node_id = min(running, default=own)

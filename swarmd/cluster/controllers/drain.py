@@ -80,7 +80,8 @@ def draining_nodes(view: View) -> list[api.Node]:
 def _deadline(node: api.Node) -> float:
     """Without `node drain`, the time counts from the node's last change.
 
-    A label would tell it exactly, but would change the spec that a Docker client has just written.
+    A label could record the exact time, but it would change the spec that a Docker client has just
+    written.
     """
     deadline = drain_deadline(node)
     return seconds(node.meta.updated_at) + DRAIN_TIMEOUT_SECONDS if deadline is None else deadline
@@ -136,7 +137,7 @@ def _step(
 def _bound_step(
     plan: MovePlan, service: ServiceMoves, task: api.Task, volume: str, at_once: bool
 ) -> tuple[Step, str]:
-    """A task that is bound to the node cannot move. It serves the others for as long as it can."""
+    """A task that is bound to the node cannot move, so it keeps running as long as possible."""
     if not at_once:
         return Step.LAST, f"it stops last, and then waits for its volume {volume}"
     if is_start_first(service.service):  # The orchestrator would wait for a replacement.

@@ -22,7 +22,8 @@ from swarmd.cluster.store import View
 STABLE_SECONDS = 5.0
 STUCK_SECONDS = 15.0
 FAILURES_MAX = 3
-# A service that has failed so often must run for this long before it counts as having come up.
+# A service that has failed `FAILURES_MAX` times must run for this long before it counts as having
+# come up.
 RECOVERED_SECONDS = 30.0
 REASON_CHARACTERS_MAX = 500
 
@@ -42,7 +43,7 @@ _WORST_FIRST = (
 
 class _Verdict(NamedTuple):
     outcome: Outcome
-    reason: str = ""  # with DEPLOYING: an error that may still mend
+    reason: str = ""  # with DEPLOYING: an error that may be temporary
 
 
 def is_open(revision: Revision) -> bool:

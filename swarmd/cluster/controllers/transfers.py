@@ -1,6 +1,6 @@
 """Decides about moves, imports and removals of local volumes. See docs/design/volume-transfers.md.
 
-`new_move`, `new_import` and `check_removal` judge a request. `TransferPlanner` takes a stored
+`new_move`, `new_import` and `check_removal` validate a request. `TransferPlanner` takes a stored
 transfer through its phases, and `advance` stores the end of a phase for which nodes were asked.
 """
 

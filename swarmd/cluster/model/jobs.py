@@ -44,8 +44,8 @@ def job_size(spec: api.ServiceSpec) -> JobSize:
 def store_size(spec: api.ServiceSpec) -> None:
     """Put the size of a replicated job where it is stored. Can be repeated.
 
-    That of a scheduled job moves into a label, so that a Docker Engine leader sees a job without
-    tasks, and runs nothing. See docs/decisions/0090-scheduled-jobs.md.
+    The size of a scheduled job moves into a label, so that a Docker Engine leader sees a job
+    without tasks, and runs nothing. See docs/decisions/0090-scheduled-jobs.md.
     """
     if not spec.HasField("replicated_job"):
         return

@@ -1,6 +1,6 @@
 """The registry login in a service's spec. Pure functions.
 
-A login is stored in the spec, but it is no part of what a service runs: it expires and is renewed
+A login is stored in the spec, but it is not part of what a service runs: it expires and is renewed
 while the service stays the same. See docs/reference/behaviour.md#specs.
 """
 

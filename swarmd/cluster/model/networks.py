@@ -17,7 +17,7 @@ ATTACHMENT_LABEL = "swarmd.attachment"
 REQUESTED_LABEL = "swarmd.attachment.requested"
 _SUFFIX = r"\.swarmd-([0-9a-z]{25})(-[0-9]+)?"
 # Docker Engine gives a container the default route, and its published ports, by the network whose
-# name sorts first. With this prefix a copy of an overlay network takes them from no other network.
+# name sorts first. This prefix makes the copy of an overlay network sort after other networks.
 OVERLAY_COPY_PREFIX = "zzz-overlay."
 _COPY = re.compile(f"(?:{re.escape(OVERLAY_COPY_PREFIX)})?(.+){_SUFFIX}")
 # The last label is a number or a task's id, so neither a top-level domain nor a network's name.

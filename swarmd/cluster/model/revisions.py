@@ -29,12 +29,12 @@ Lookup = Callable[[Any, str], Any]
 
 
 class Outcome(StrEnum):
-    """What has become of a revision. The control loop `revisions` decides it, never a client."""
+    """The result of a revision. The control loop `revisions` decides it, never a client."""
 
     DEPLOYING = "deploying"
     SUCCEEDED = "succeeded"  # all services have come up; this is final
-    FAILED = "failed"  # all was written, but a service has not come up
-    INTERRUPTED = "interrupted"  # the client stopped before it had written all
+    FAILED = "failed"  # all steps were applied, but a service has not come up
+    INTERRUPTED = "interrupted"  # the client stopped before it had applied all steps
     SUPERSEDED = "superseded"  # another change came before the services were up
     FOUND = "found"  # of the action "adopt": the stack ran like this before a deploy
 

@@ -141,7 +141,7 @@ def check_schedule(spec: api.ServiceSpec) -> None:
 
 
 def keep_waiting(service: api.Service, now: float) -> None:
-    """Mark a job's new spec as taken over without a run. Docker clients then wait for no task."""
+    """Mark a job's new spec as applied without a run, so that Docker clients do not wait."""
     at, message = timestamp(now), "the job waits for its next run"
     service.update_status.CopyFrom(
         api.UpdateStatus(state=_COMPLETED, started_at=at, completed_at=at, message=message)

@@ -44,7 +44,7 @@ class Copy(Struct, frozen=True):
     tentative: bool = False
     """True for a new volume, until a task is known to have started with it."""
     used_by: tuple[str, ...] = ()
-    """The ids of services that have had a container with it. While one exists, it must exist."""
+    """The ids of services that have used this copy. It must not be recreated while one exists."""
 
 
 class Binding(Struct, frozen=True):
@@ -81,7 +81,7 @@ BINDINGS = ResourceKind(
 
 
 def binding_key(volume: str) -> str:
-    """Return a volume's key in `BINDINGS`. Names of resources ignore case; those of volumes not."""
+    """Return a volume's key in `BINDINGS`. Unlike volume names, resource names ignore case."""
     return hashlib.sha256(volume.encode()).hexdigest()[:32]
 
 

@@ -1,10 +1,10 @@
 """Replaces the marked tasks of a replicated service, for drains and rebalances alike.
 
-The replacement is created beside the marked task, which runs on until the replacement is as far as
-it can get: healthy if the service's update order is start-first, otherwise ready to start on its
-node. So a task for which no replacement can be had stays. If its mark is removed, the replacement
-is stopped, unless it runs and the marked one does not. `controllers/mover.py` decides which
-tasks are marked, and how many at a time. `overlap.py` decides which of the two tasks stops.
+The replacement is created beside the marked task, which keeps running until the replacement can
+take over. With start-first the replacement must be healthy; otherwise it must be ready to start on
+its node. So a task stays if it cannot be replaced. If its mark is removed, the replacement is
+stopped, unless it runs and the marked one does not. `controllers/mover.py` decides which tasks are
+marked, and how many at a time. `overlap.py` decides which of the two tasks stops.
 """
 
 from __future__ import annotations

@@ -46,7 +46,8 @@ class Bindings:
 
     def bound_volumes(self, service: api.Service, spec: api.TaskSpec, slot: int) -> list[str]:
         """Return `bound_volumes` from a cache, because the rules ask again for each volume."""
-        key = id(service), id(spec), slot  # The entry keeps both objects, so the ids stay theirs.
+        # The entry references both objects, so their ids cannot be reused.
+        key = id(service), id(spec), slot
         if key not in self._bound:
             self._bound[key] = bound_volumes(service, spec, slot), service, spec
         return self._bound[key][0]

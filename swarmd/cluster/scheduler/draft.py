@@ -61,7 +61,7 @@ class Draft:
 
     @contextmanager
     def all_or_nothing(self) -> Iterator[None]:
-        """Take back all that the `with` block has added to the draft, if it raises an exception."""
+        """Undo the `with` block's additions to the draft if the block raises an exception."""
         changes, assigned, bound = len(self.changes), len(self.assigned), len(self._bound)
         was_registering = self._is_registering
         try:

@@ -205,8 +205,8 @@ def _volume_drivers(task: api.Task) -> list[str]:
 def _privileges(task: api.Task) -> Filter | None:
     """Refuse nodes that do not allow the task's privileges.
 
-    Clients add constraints that say the same to Docker Engine leaders. This comes first, to name
-    the flag.
+    Clients add equivalent constraints for Docker Engine leaders. This filter runs before the
+    constraints, so that the error names the flag.
     """
     needed = permissions(task)
     if not needed:

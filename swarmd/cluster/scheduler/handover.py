@@ -45,7 +45,8 @@ def handover_wait(view: View, bindings: Bindings, task: api.Task, now: float) ->
         for other in _stopping(view, node_id):
             common = volumes.intersection(mounted_volumes(other))
             if common and not _is_held_by_orchestrator(task, other):
-                # A node learns of the stop only when it is back, which is its last change at most.
+                # A node that was down learns of the stop when it returns, which is no later than
+                # its last update.
                 told_at = max(seconds(other.meta.updated_at), seconds(node.meta.updated_at))
                 grace = seconds_to_stop(other)
                 reason = (

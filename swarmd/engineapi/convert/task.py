@@ -29,7 +29,7 @@ _VOLUMES_SINCE = (1, 42)
 
 
 def _resources_json(spec: api.TaskSpec) -> Json | None:
-    """The JSON has the limit of processes among the resources, the message in the container."""
+    """The PID limit is under `Resources` in the JSON, but in the container spec in protobuf."""
     out = _REQUIREMENTS.show(spec.resources)
     if pids := spec.container.pidsLimit:
         return {"Limits": out.pop("Limits", {}) | {"Pids": pids}, **out}

@@ -238,7 +238,8 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def _report_subnets(context: Context) -> None:
-    # Nodes report by themselves too, but a script creates its next network sooner.
+    # Nodes also report their subnets periodically, but a script may create its next network before
+    # that.
     if context.networks is not None:
         await context.networks.report_subnets()
 

@@ -21,7 +21,7 @@ from swarmd.stackplan.steps import Step, StoredServices, service_steps
 
 
 def numbered(stack: str, revisions: Sequence[Revision], number: int) -> Revision:
-    """Return the revision with this number. Raises a 404 `HTTPError` that names those there are."""
+    """Return the revision with this number. Raises a 404 `HTTPError` that lists the valid ones."""
     for revision in revisions:
         if revision.number == number:
             return revision

@@ -92,7 +92,8 @@ class _StoredRoutes(Struct, frozen=True):
             version = api.Version(index=call.object_version(noun))
         except HTTPError:
             raise bad_request(f"invalid {noun} version") from None
-        # No object has the version 0. With it, clients only have the manager compare the data.
+        # No object has version 0. Clients send it to make the manager compare the data without
+        # writing.
         call.audit.skipped = version.index == 0
         fields = {"spec": spec, f"{noun}_version": version}
         old = await self._change(context, call, "update", **fields)

@@ -229,7 +229,7 @@ def _busy(stack: str) -> HTTPError:
 
 
 def _settled(view: View, stored: Stored, now: float) -> Stored:
-    """Return the revisions as they stay if another one begins now."""
+    """Return the revisions in the final form that they get if a new revision begins now."""
     if not stored or stored[-1][1].locked:
         return stored
     resource, newest = stored[-1]

@@ -103,9 +103,9 @@ class ServiceCalls(ObjectCalls):
     ) -> api.UpdateServiceResponse:
         """Replace a service's spec and keep the old one, or roll back to the previous spec.
 
-        The spec in a request for a rollback must be valid, too, but is not used. A spec that has at
-        most a new registry login is no update. Raises `Conflict` if the spec has changed since the
-        caller read the service.
+        The spec in a request for a rollback must be valid, too, but is not used. A spec that
+        changes only the registry login does not start an update. Raises `Conflict` if the spec has
+        changed since the caller read the service.
         """
         require_fields(request, "service_id", "service_version", "spec")
         skips_run = _pop_skip_run(request.spec)

@@ -28,8 +28,8 @@ GRACE_PERIODS_UNKNOWN = 6
 # Minimum seconds that a new node has for its first session; then it is down. The time that a join
 # takes does not depend on the heartbeat period, which the node does not know yet.
 JOIN_SECONDS_MIN = 30.0
-# A node whose connection was closed has so long to come back. Docker Engine nodes try five times by
-# then.
+# Seconds that a node has to reconnect after its connection was closed. A Docker Engine node makes
+# five attempts in this time.
 RETURN_SECONDS = 4.0
 # Seconds that a node has to return after swarmd announced a stop: one minute, plus start-up time.
 RESTART_SECONDS = 90.0

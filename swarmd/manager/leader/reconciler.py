@@ -147,7 +147,7 @@ class _PlannerQueue:
 
     @property
     def is_failing(self) -> bool:
-        """True if a key keeps raising exceptions, or its last plan left out an object for one."""
+        """True if a key keeps raising exceptions, or an exception made its plan skip an object."""
         return bool(self.left_out) or any(n >= FAILING_AFTER for n in self.exceptions.values())
 
     def entry(self, key: Key) -> _Entry:

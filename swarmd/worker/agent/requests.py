@@ -1,4 +1,4 @@
-"""Takes the leader's requests for commands, stats and volumes. Only swarmd leaders have any."""
+"""Handles the leader's requests for execs, stats and volumes. Only swarmd leaders send them."""
 
 from __future__ import annotations
 

@@ -415,8 +415,8 @@ class ContainerAttacher:
     async def _verify(self, container_id: str, endpoints: Sequence[LocalEndpoint]) -> None:
         """Raise `TaskFailed` if a running container lacks its addresses.
 
-        MACs are not compared. Engine 28.0 to 29.2 draws its own for a network that is connected
-        after the creation, and `_settle` publishes whichever the container has.
+        MACs are not compared. Engine 28.0 to 29.2 chooses a random one for a network that is
+        connected after the creation, and `_settle` publishes whichever the container has.
         """
         info = await self._inspect(container_id)
         interfaces = [endpoint.interface for endpoint in endpoints if endpoint.interface]
@@ -480,7 +480,7 @@ class ContainerAttacher:
         return info if kept else None
 
     async def _redirect_dns(self, key: str, info: Json | None) -> None:
-        """Lead a container's look-ups to the resolver, unless it was created to ask there."""
+        """Redirect a container's DNS queries to the resolver, unless they already go there."""
         if info is None or key not in self._endpoints.wanted:
             await self._dns.redirect(key, info, "")
         elif applied := self._endpoints.applied(key):

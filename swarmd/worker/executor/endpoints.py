@@ -49,7 +49,7 @@ class Endpoints:
         self.broken: Mapping[str, str] = {}
         """Why a task's container has lost a network for good, by the task's id."""
         self.on_change: Callable[[str], None] = lambda task_id: None
-        """Called for a task that is broken, or that the service has got late."""
+        """Called for a task that is broken, or that reached the network service late."""
         self._applied: dict[str, tuple[TaskConfig, TaskResult]] = {}
         self._unsent: set[str] = set()
         self._withdrawn_at: dict[str, float] = {}

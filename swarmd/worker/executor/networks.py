@@ -181,9 +181,10 @@ def with_networks(
 def _own_names_first(host: Json, defaults: ResolvConf) -> Json:
     """Return the fields of the HostConfig that make DNS queries bypass the engine's resolver.
 
-    The engine would answer with a local container of any network, also for a name of the task's own
-    stack. It knows no name in the search domain, which works from the first instruction.
-    `redirect_script` sees that domain, and then leads all other look-ups past the engine, too.
+    The engine's resolver would return a local container of any network, even for a name in the
+    task's own stack. It knows no names in the search domain, so those queries bypass it from the
+    moment the container starts. `redirect_script` detects that domain, and then redirects all other
+    queries too.
     """
     options = [
         option for option in host.get("DnsOptions") or defaults.options if option != "ndots:0"

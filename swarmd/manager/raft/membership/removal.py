@@ -19,7 +19,7 @@ from swarmd.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
 
-RECHECK_SECONDS = 5.0  # between two looks at the roles of all members
+RECHECK_SECONDS = 5.0  # interval between checks of all members' roles
 LEAVE_SECONDS = 25.0  # for the leader's response, as for a join
 
 

@@ -80,9 +80,9 @@ class RaftMembershipService:
         manager: if a new manager names the address of another one, they add a voter that can never
         be reached.
 
-        Raises SwarmKit's errors, and `PermissionDenied` for a node that is no manager by its stored
-        role: a demoted node keeps its old certificate for a while. Raises `FailedPrecondition` for
-        a new member that names the managers it knows, if one is missing.
+        Raises SwarmKit's errors, and `PermissionDenied` for a node that is not a manager by its
+        stored role: a demoted node keeps its old certificate for a while. Raises
+        `FailedPrecondition` for a new member that names the managers it knows, if one is missing.
         """
         if self._on_moved and self._node.id not in self._node.membership and not peer.forwarded_by:
             # The caller may be the manager that this node is trying to ask. A forwarded call does
