@@ -99,10 +99,10 @@ def _fetch_after(
         entries += page["Entries"]
         warnings = found["Warnings"] + page["Warnings"]
         found = {**page, "Problems": found["Problems"], "Warnings": warnings}
-    return {**found, "Entries": _once(entries)}
+    return {**found, "Entries": _deduplicated(entries)}
 
 
-def _once(entries: Iterable[Json]) -> list[Json]:
+def _deduplicated(entries: Iterable[Json]) -> list[Json]:
     """Sort entries by time. Of several copies from different managers, keep the fullest."""
     by_id: dict[str, Json] = {}
     for entry in entries:
@@ -118,7 +118,7 @@ def _follow(client: Client, filters: Mapping[str, str], cursor: str, printer: _P
         time.sleep(POLL_SECONDS)
         found = _fetch_after(client, filters, cursor)
         cursor, waited = found["Cursor"], {entry["ID"] for entry in held}
-        entries = _once([*held, *found["Entries"]])
+        entries = _deduplicated([*held, *found["Entries"]])
         # A change is stored a moment before its request ends, and only the request names the user.
         held = [entry for entry in entries if not entry["User"] and entry["ID"] not in waited]
         printer.print(entry for entry in entries if entry["User"] or entry["ID"] in waited)

@@ -31,7 +31,7 @@ Json = dict[str, Any]
 _OLDEST_ENGINE = (20, 10)
 _SWARMD_DRIVERS = ("overlay", "bridge", "host", "null", "")
 _BUILT_IN_DRIVERS = (*_SWARMD_DRIVERS, "macvlan", "ipvlan")
-_KEEP_STOCK_NODE = "keep a Docker Engine node for it"
+_KEEP_DOCKER_NODE = "keep a Docker Engine node for it"
 
 
 class SwarmSnapshot(NamedTuple):
@@ -149,7 +149,7 @@ def _of_network(network: Json, swarm: SwarmSnapshot) -> Iterator[str]:
     if driver not in _BUILT_IN_DRIVERS:
         yield f"swarmd does not run the network plugin {driver}: use an overlay network"
     elif driver not in _SWARMD_DRIVERS:
-        yield f"swarmd nodes do not connect tasks to {driver} networks: {_KEEP_STOCK_NODE}"
+        yield f"swarmd nodes do not connect tasks to {driver} networks: {_KEEP_DOCKER_NODE}"
     if driver != "overlay":
         return
     if (ipam := _get(network, "IPAM", "Driver") or "default") != "default":
@@ -159,7 +159,7 @@ def _of_network(network: Json, swarm: SwarmSnapshot) -> Iterator[str]:
     if network.get("EnableIPv6"):
         yield (
             "swarmd nodes give only IPv4 addresses, and reject new tasks in a network with IPv6: "
-            f"create it without --ipv6, or {_KEEP_STOCK_NODE}"
+            f"create it without --ipv6, or {_KEEP_DOCKER_NODE}"
         )
     for local in (network for network in swarm.networks if network.get("Scope") == "local"):
         for subnet in _subnets(network):
@@ -174,9 +174,9 @@ def _of_task(service: Json, swarm: SwarmSnapshot) -> Iterator[str]:
     task = service["Spec"].get("TaskTemplate") or {}
     container = task.get("ContainerSpec") or {}
     if (runtime := task.get("Runtime") or "container") != "container":
-        yield f"swarmd nodes run only containers, not the runtime {runtime}: {_KEEP_STOCK_NODE}"
+        yield f"swarmd nodes run only containers, not the runtime {runtime}: {_KEEP_DOCKER_NODE}"
     if any(mount.get("Type") == "cluster" for mount in container.get("Mounts") or ()):
-        yield f"swarmd nodes cannot mount cluster volumes: {_KEEP_STOCK_NODE}"
+        yield f"swarmd nodes cannot mount cluster volumes: {_KEEP_DOCKER_NODE}"
     for entry in container.get("Hosts") or ():
         if len(entry.partition("#")[0].split()) == 1:
             yield f'swarmd nodes reject the hosts entry "{entry}": write "ADDRESS NAME"'

@@ -19,11 +19,11 @@ def make_plain(exported: Iterable[Any]) -> None:
 
     `exported` contains enums and message classes. Enums defined inside the messages are included.
     """
-    for each in exported:
-        if isinstance(each, EnumTypeWrapper):
-            for name, number in each.items():
-                setattr(each, name, number)
-        elif isinstance(each, type(Message)):
-            kind: Any = each.DESCRIPTOR
+    for definition in exported:
+        if isinstance(definition, EnumTypeWrapper):
+            for name, number in definition.items():
+                setattr(definition, name, number)
+        elif isinstance(definition, type(Message)):
+            kind: Any = definition.DESCRIPTOR
             inner = (*kind.enum_types_by_name, *kind.nested_types_by_name)
-            make_plain(getattr(each, name) for name in inner)
+            make_plain(getattr(definition, name) for name in inner)

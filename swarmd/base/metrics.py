@@ -22,7 +22,7 @@ from prometheus_client.core import CounterMetricFamily
 from prometheus_client.registry import Collector
 
 # Upper bounds in seconds, the defaults of the Go library.
-_STOCK_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
+_DOCKER_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
 
 
 class _TrafficCollector(Collector):
@@ -65,7 +65,7 @@ def histogram(name: str, text: str, *labels: str) -> Histogram:
 
 def stock_histogram(name: str, text: str) -> Histogram:
     """Declare a histogram of times in seconds that Docker Engines have too, under the same name."""
-    return Histogram(name, text, registry=registry, buckets=_STOCK_BUCKETS)
+    return Histogram(name, text, registry=registry, buckets=_DOCKER_BUCKETS)
 
 
 def exposition() -> bytes:

@@ -205,9 +205,9 @@ class NodeBackend:
         """Return what `swarm init --force-new-cluster` would do on this node. Changes nothing."""
         return await self._node.preview_recovery()
 
-    async def audit(self, look: Callable[[StoredLog], T]) -> T:
-        """Call `look` with this manager's log of the swarm's changes; return its result."""
-        return await self._manager().audit.read(look)
+    async def audit(self, reader: Callable[[StoredLog], T]) -> T:
+        """Call `reader` with this manager's log of the swarm's changes; return its result."""
+        return await self._manager().audit.read(reader)
 
     async def search_audit(self, query: api.AuditQuery) -> list[NodeLogs]:
         """Search the audit logs of all managers; without a manager, this node's requests."""

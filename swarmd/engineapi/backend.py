@@ -241,8 +241,8 @@ class Backend(Protocol):
         """Return what a forced new cluster would cause on this node, without changing anything."""
         ...
 
-    async def audit(self, look: Callable[[StoredLog], T]) -> T:
-        """Run `look` on this manager's log of the swarm's changes in a thread; return its result.
+    async def audit(self, reader: Callable[[StoredLog], T]) -> T:
+        """Run `reader` on this manager's log of swarm changes in a thread; return its result.
 
         Raises `SwarmError` if there is no log.
         """

@@ -37,7 +37,7 @@ class RaftLeadership:
         self._dial = dial
         self._client: RpcClient | None = None
         self._addr = ""
-        self._left: list[RpcClient] = []  # to earlier leaders, with calls in progress
+        self._former_clients: list[RpcClient] = []  # to earlier leaders, with calls in progress
         self._is_lost = False  # the leader at `_addr` was unreachable at the last check
         self._closed = False
         # Held during one connection attempt, which has a time limit and needs no other lock.
@@ -106,7 +106,7 @@ class RaftLeadership:
                     self._addr,
                 )
                 self._leave()
-                await self._close_left()
+                await self._close_former_clients()
 
     async def wait_for_change(self, seconds: float) -> None:
         """Wait until the leader changes, but at most for `seconds`."""
@@ -181,19 +181,19 @@ class RaftLeadership:
                 leader = self._raft.leader()
                 if leader is not None and leader.addr != self._addr:
                     self._leave()
-                if self._left:
+                if self._former_clients:
                     await asyncio.sleep(LEAVE_SECONDS)
-                    await self._close_left()
+                    await self._close_former_clients()
 
     def _leave(self) -> None:
         """Make the next call open a new connection. `run` closes the current one later."""
         if self._client is not None:
-            self._left.append(self._client)
+            self._former_clients.append(self._client)
             self._client = None
 
-    async def _close_left(self) -> None:
-        while self._left:
-            await self._left.pop().close()
+    async def _close_former_clients(self) -> None:
+        while self._former_clients:
+            await self._former_clients.pop().close()
 
     async def close(self) -> None:
         """Close the connection, and those to earlier leaders. Calls that wait for a leader fail.
@@ -203,4 +203,4 @@ class RaftLeadership:
         """
         self._closed = True
         self._leave()
-        await self._close_left()
+        await self._close_former_clients()

@@ -141,7 +141,7 @@ class IdentityClient:
         of the last attempt.
         """
         digest = tokens.parse_token(token).digest if token else ""
-        return await self._tries(
+        return await self._with_retries(
             lambda _: self._download_root_once(digest), JOIN_PAUSE_SECONDS, "root certificate"
         )
 
@@ -170,7 +170,7 @@ class IdentityClient:
                     return False
             return True
 
-        return await self._tries(ask, JOIN_PAUSE_SECONDS, "kind of the leader")
+        return await self._with_retries(ask, JOIN_PAUSE_SECONDS, "kind of the leader")
 
     async def obtain(self, root_pem: bytes, request: Request) -> IssuedCertificate:
         """Get a certificate under `root_pem`, and the unlock key that goes with it.
@@ -200,7 +200,7 @@ class IdentityClient:
 
     async def _obtain_under(self, root_pem: bytes, request: Request) -> IssuedCertificate:
         key_pem, csr = new_key_and_csr()
-        chain = await self._tries(
+        chain = await self._with_retries(
             lambda attempt: self._issue(root_pem, csr, request, local=attempt == 0),
             request.pause_seconds,
             "certificate",
@@ -212,7 +212,7 @@ class IdentityClient:
             raise _UnknownIssuer(new.role) from error
         kek = KEK()
         if new.is_manager:
-            kek = await self._tries(
+            kek = await self._with_retries(
                 lambda attempt: self._unlock_key(root_pem, new.pair, local=attempt == 0),
                 request.pause_seconds,
                 "unlock key",
@@ -230,11 +230,11 @@ class IdentityClient:
         )
         if request.current is None:
             credentials, name = Credentials(root_pem), CA_ROLE
-            patience = math.inf  # a second request would create a second node
+            wait_seconds = math.inf  # a second request would create a second node
         else:
             pair = request.current.pair
             credentials, name = Credentials(root_pem, pair.cert_pem, pair.key_pem), MANAGER_ROLE
-            patience = ASK_AGAIN_SECONDS
+            wait_seconds = ASK_AGAIN_SECONDS
         connection = await self._open(
             credentials, name, local=local and request.current is not None
         )
@@ -244,19 +244,19 @@ class IdentityClient:
                 response = await connection.client.unary(
                     "NodeCA/IssueNodeCertificate", question, timeout=CALL_SECONDS
                 )
-                chain = await self._poll(connection, response.node_id, csr, patience)
+                chain = await self._poll(connection, response.node_id, csr, wait_seconds)
                 if chain is not None:
                     good = True
                     return chain
-                log.warning("no certificate for %.0f s: asking again", patience)
+                log.warning("no certificate for %.0f s: asking again", wait_seconds)
         finally:
             await self._close(connection, good=good)
 
     async def _poll(
-        self, connection: _Connection, node_id: str, csr: bytes, patience: float
+        self, connection: _Connection, node_id: str, csr: bytes, wait_seconds: float
     ) -> bytes | None:
-        """Ask until the certificate for `csr` is issued. Returns None after `patience` seconds."""
-        end = self._clock.monotonic() + patience
+        """Ask until the certificate for `csr` is issued. Returns None after `wait_seconds`."""
+        end = self._clock.monotonic() + wait_seconds
         attempt = 0
         while self._clock.monotonic() < end:
             try:
@@ -348,7 +348,7 @@ class IdentityClient:
             self._remotes.observe_if_known(connection.remote, OBSERVATION if good else -OBSERVATION)
             await connection.client.close()
 
-    async def _tries(
+    async def _with_retries(
         self, work: Callable[[int], Awaitable[T]], pause_seconds: float, what: str
     ) -> T:
         """Call `work` until it succeeds, up to five times; raise its last error.

@@ -115,7 +115,7 @@ class MemberLog:
             text = f"this node cannot be a manager, the log cannot be written to its disk: {error}"
             raise CannotJoin(FailedPrecondition(text)) from error
         former = self._state.raft_ids()[:-1]
-        return [raft_id for raft_id in former if not self._aside(raft_id).exists()]
+        return [raft_id for raft_id in former if not self._archived_log(raft_id).exists()]
 
     async def accept(self, raft_id: int) -> None:
         """If the log of the member `raft_id` was moved away, use it again.
@@ -126,7 +126,7 @@ class MemberLog:
         await self._executor.run(partial(self._restore_log, raft_id))
 
     def _restore_log(self, raft_id: int) -> None:
-        aside = self._aside(raft_id)
+        aside = self._archived_log(raft_id)
         if aside.exists():
             shutil.rmtree(self._state.raft, ignore_errors=True)
             for copy in (self._state.key_path, self._state.cert_path):
@@ -163,7 +163,7 @@ class MemberLog:
     def _set_aside(self, raft_id: int) -> None:
         if not self.exists:
             return
-        aside = self._aside(raft_id)
+        aside = self._archived_log(raft_id)
         with suppress(OSError):  # disk full: the node's own key file has that key, too
             for path in (self._state.key_path, self._state.cert_path):
                 shutil.copy2(path, self._state.raft)
@@ -176,7 +176,7 @@ class MemberLog:
             raft_id,
             aside,
         )
-        for old in self._all_aside()[LOGS_ASIDE_MAX:]:
+        for old in self._archived_logs()[LOGS_ASIDE_MAX:]:
             shutil.rmtree(old, ignore_errors=True)
 
     async def forget(self) -> None:
@@ -185,14 +185,14 @@ class MemberLog:
 
     def _forget(self) -> None:
         self._state.forget_log()
-        for aside in self._all_aside():
+        for aside in self._archived_logs():
             shutil.rmtree(aside, ignore_errors=True)
         self._keys.update(lambda file: file.without_deks())
 
-    def _aside(self, raft_id: int) -> Path:
+    def _archived_log(self, raft_id: int) -> Path:
         return self._state.path / f"{_ASIDE}{raft_id:x}"
 
-    def _all_aside(self) -> list[Path]:
+    def _archived_logs(self) -> list[Path]:
         """Return the directories of logs that were moved away, the newest first."""
         found = self._state.path.glob(f"{_ASIDE}*")
         return sorted(found, key=lambda path: path.stat().st_mtime_ns, reverse=True)

@@ -343,14 +343,14 @@ class NodeNetwork:
             gossip_keys=self._keys_of("networking:gossip"),
             ipsec_keys=self._keys_of("networking:ipsec"),
             managers=tuple(address for address in self._managers if address != advertise),
-            peers=self._stock_nodes(),
+            peers=self._docker_engine_nodes(),
             attachments=tuple(attachments),
             services=self._allocations.services,
             former_services=self._allocations.former_services,
             networks=self._allocations.networks,
         )
 
-    def _stock_nodes(self) -> tuple[IPv4Address, ...]:
+    def _docker_engine_nodes(self) -> tuple[IPv4Address, ...]:
         """On a manager, list the Docker Engine nodes. They may have joined before gossip began."""
         nodes = self._store.view().all(api.Node) if self._store is not None else ()
         contacts = contact_addresses(node for node in nodes if not swarmd_version(node))

@@ -64,7 +64,7 @@ class NodeSettings(Struct, frozen=True):
 
     def to_json(self) -> bytes:
         """Return the content of `docker-state.json`, byte for byte as a Docker Engine writes it."""
-        named = {_stock_name(name): value for name, value in asdict(self).items()}
+        named = {_json_name(name): value for name, value in asdict(self).items()}
         return json.dumps(named, separators=(",", ":"), ensure_ascii=False).encode()
 
     @classmethod
@@ -76,25 +76,23 @@ class NodeSettings(Struct, frozen=True):
         found = _decode(text, dict, origin)
         values: dict[str, Any] = {}
         for field in fields(cls):
-            value = found.get(_stock_name(field.name))
+            value = found.get(_json_name(field.name))
             if value is None:
                 continue
             if isinstance(field.default, tuple):
                 if not isinstance(value, list) or not all(isinstance(v, str) for v in value):
-                    raise StateError(
-                        f"{origin}: {_stock_name(field.name)} is not a list of strings"
-                    )
+                    raise StateError(f"{origin}: {_json_name(field.name)} is not a list of strings")
                 values[field.name] = tuple(value)
             elif type(value) is not type(field.default):
                 raise StateError(
-                    f"{origin}: {_stock_name(field.name)} has a value of the wrong kind"
+                    f"{origin}: {_json_name(field.name)} has a value of the wrong kind"
                 )
             else:
                 values[field.name] = value
         return cls(**values)
 
 
-def _stock_name(name: str) -> str:
+def _json_name(name: str) -> str:
     return "".join(part.capitalize() for part in name.split("_"))
 
 

@@ -86,7 +86,7 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     "start-first never falls back": (states, "WAITS_FOR_PREDECESSOR", "never said"),
     "running tasks are scaled down first": (
         replicated,
-        "_distance",
+        "_distance_from_running",
         lambda task: task.status.state,
     ),
     "restarts are not counted": (attempts, "count", lambda *_: 0),

@@ -134,8 +134,10 @@ def apply_flags(options: Options, spec: Spec) -> None:
 
 def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
     """Yield a warning for each extension of a ServiceSpec that cannot take effect on `nodes`."""
-    stock = [node for node in nodes if not swarmd_version(node)]
-    if labels.DEPENDS_ON_LABEL in spec["Labels"] and any("ManagerStatus" in node for node in stock):
+    docker_nodes = [node for node in nodes if not swarmd_version(node)]
+    if labels.DEPENDS_ON_LABEL in spec["Labels"] and any(
+        "ManagerStatus" in node for node in docker_nodes
+    ):
         yield "depends_on has no effect while a Docker Engine leads: only swarmd makes tasks wait"
     container = spec["TaskTemplate"]["ContainerSpec"]
     privileges = labels.privileges_of(container.get("Labels") or {})
@@ -146,14 +148,14 @@ def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
             f"no node allows {', '.join(needed)}, so no task starts. Start swarmd on a node with "
             f"{labels.ALLOW_FLAG} {','.join(needed)}; Docker Engine nodes cannot run such tasks"
         )
-    if labels.PORT_ADDRESSES_LABEL in (container.get("Labels") or {}) and stock:
+    if labels.PORT_ADDRESSES_LABEL in (container.get("Labels") or {}) and docker_nodes:
         yield (
             "no task starts: only swarmd can publish a port on one address. Remove the address"
-            if stock == nodes
+            if docker_nodes == nodes
             else "a port has an address, so Docker Engine nodes run no task and do not open it"
         )
-    if labels.STOP_DELAY_LABEL in (container.get("Labels") or {}) and stock:
+    if labels.STOP_DELAY_LABEL in (container.get("Labels") or {}) and docker_nodes:
         yield "the stop delay has no effect on Docker Engine nodes: they wait 2 seconds at most"
     native = (container.get("Privileges") or {}).get("NoNewPrivileges")
-    if "security-opt" in privileges and not needed and stock and not native:
+    if "security-opt" in privileges and not needed and docker_nodes and not native:
         yield "security_opt no-new-privileges has no effect on Docker Engine nodes"

@@ -131,16 +131,16 @@ def _generic(text: str) -> str:
     return text
 
 
-def _fields(text: str, complaint: str) -> list[tuple[str, str]]:
+def _fields(text: str, error_format: str) -> list[tuple[str, str]]:
     """Split `key=value,...` into pairs; keys become lower case.
 
-    `complaint` is the error text, with `{}` for the invalid field.
+    `error_format` is the error text, with `{}` for the invalid field.
     """
     found = []
     for field in strings(text):
         key, equals, value = field.partition("=")
         if not equals or not key:
-            raise ValueError(complaint.format(field))
+            raise ValueError(error_format.format(field))
         found.append((key.lower(), value))
     return found
 

@@ -124,7 +124,7 @@ async def feed_everywhere(call: ClassicCall, doing: str, path: str) -> web.Strea
                 feeds[engine.address] = await _begin(call, engine, path)
             except HTTPError as error:
                 refused[engine.address] = error.message
-        await _pour(call, feeds, refused)
+        await _broadcast_body(call, feeds, refused)
 
         async def lines(engine: Engine) -> AsyncGenerator[Line, None]:
             if engine.address in refused:
@@ -147,7 +147,9 @@ async def _begin(call: ClassicCall, engine: Engine, path: str) -> Connection:
     return connection
 
 
-async def _pour(call: ClassicCall, feeds: dict[str, Connection], refused: dict[str, str]) -> None:
+async def _broadcast_body(
+    call: ClassicCall, feeds: dict[str, Connection], refused: dict[str, str]
+) -> None:
     """Send the request's body to all engines. `feeds` has an open connection to each, by address.
 
     If an engine fails, its error is added to `refused`, and the others continue.

@@ -115,14 +115,18 @@ class Images:
         """Tag the image on every engine that has it."""
         name = call.names["name"]
         query = urlencode([(k, v) for k, v in call.pairs if k in ("repo", "tag", "force")])
-        await _wherever(call, "POST", f"/images/{name}/tag", query, f"No such image: {name}")
+        await _call_engines_with_image(
+            call, "POST", f"/images/{name}/tag", query, f"No such image: {name}"
+        )
         return empty(201)
 
     async def remove(self, call: ClassicCall) -> web.StreamResponse:
         """Remove the image from every engine that has it."""
         name = call.names["name"]
         query = urlencode([(k, v) for k, v in call.pairs if k in ("force", "noprune")])
-        gone = await _wherever(call, "DELETE", f"/images/{name}", query, f"No such image {name}")
+        gone = await _call_engines_with_image(
+            call, "DELETE", f"/images/{name}", query, f"No such image {name}"
+        )
         return as_json([line for lines in gone for line in lines or ()])
 
     def _one(self, verb: str) -> RouteHandler:
@@ -157,7 +161,7 @@ def _engine_with(call: ClassicCall, name: str) -> Engine:
     raise not_found(f"No such image: {name}")
 
 
-async def _wherever(
+async def _call_engines_with_image(
     call: ClassicCall, method: str, path: str, query: str, nowhere: str
 ) -> list[Any]:
     """Send the same request to every engine that has the image and return the responses.

@@ -71,7 +71,9 @@ class Cluster:
         """
         async with Tasks() as tasks:
             ready.set()
-            async for addresses in watch(self._backend, self._heartbeat_seconds, _complain):
+            async for addresses in watch(
+                self._backend, self._heartbeat_seconds, _log_discovery_error
+            ):
                 for gone in sorted(set(self.engines) - set(addresses)):
                     await self._remove(gone)
                 for new in addresses:
@@ -80,12 +82,12 @@ class Cluster:
 
     def _add(self, tasks: Tasks, address: str) -> None:
         engine = Engine(
-            address, self._context, self.clock, self.entropy, self._settings, self._tell
+            address, self._context, self.clock, self.entropy, self._settings, self._publish_event
         )
         self.engines[address] = engine
-        self._lives[address] = tasks.spawn(self._live(engine), f"engine-{address}")
+        self._lives[address] = tasks.spawn(self._supervise(engine), f"engine-{address}")
 
-    async def _live(self, engine: Engine) -> None:
+    async def _supervise(self, engine: Engine) -> None:
         """Run `engine` for ever. An unexpected error with one engine does not stop the others."""
         while True:
             try:
@@ -183,12 +185,12 @@ class Cluster:
         """How many channels from `listen` receive the engines' events now."""
         return len(self._listeners)
 
-    def _tell(self, engine: Engine, message: dict[str, Any]) -> None:
+    def _publish_event(self, engine: Engine, message: dict[str, Any]) -> None:
         event = ClusterEvent(engine, message)
         for channel in list(self._listeners):
             if not channel.put_nowait(event):
                 self._listeners.remove(channel)
 
 
-def _complain(error: SwarmError) -> None:
+def _log_discovery_error(error: SwarmError) -> None:
     log.error("Discovery error: %s", error.message)

@@ -48,26 +48,26 @@ class ContainerCreator:
         retries = self._retries
         while True:
             try:
-                return await self._once(config, name, auth, near_image=False)
+                return await self._try_create(config, name, auth, near_image=False)
             except ImageMissing:
                 # Another node may have the image even if this one cannot pull it.
-                if config.has_node_constraint() or not self._somebody_has(config.image):
+                if config.has_node_constraint() or not self._any_engine_has(config.image):
                     raise
-                return await self._once(config, name, auth, near_image=True)
+                return await self._try_create(config, name, auth, near_image=True)
             except HTTPError as error:
                 if retries <= 0:
                     raise
                 retries -= 1
                 log.warning("Failed to create container: %s, retrying", error.message)
 
-    def _somebody_has(self, image: str) -> bool:
+    def _any_engine_has(self, image: str) -> bool:
         return any(
             image_matches(known, image)
             for engine in self._cluster.members()
             for known in engine.engine_state.images
         )
 
-    async def _once(
+    async def _try_create(
         self, config: ContainerConfig, name: str, auth: str, *, near_image: bool
     ) -> tuple[Engine, str]:
         cluster = self._cluster

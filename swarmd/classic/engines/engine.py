@@ -175,7 +175,7 @@ class Engine:
         try:
             async with Tasks() as tasks:
                 tasks.spawn(self._follow_events(), f"engine-events-{self.address}")
-                await self._stay_fresh()
+                await self._refresh_loop()
         finally:
             self.status = EngineStatus.DISCONNECTED
             log.info("Removed Engine %s", self.name)
@@ -191,7 +191,7 @@ class Engine:
             return False
         return True
 
-    async def _stay_fresh(self) -> None:
+    async def _refresh_loop(self) -> None:
         specs_at = self._clock.monotonic()
         while True:
             await until(self._stale, self._pause())

@@ -136,7 +136,7 @@ class Reservations:
                 raise CannotAllocate(f"address {wanted} is not available in {block.subnet}")
             if is_taken(int(wanted)):
                 raise CannotAllocate(f"address {wanted} is already in use")
-            self._give(network_id, int(wanted))
+            self._assign_address(network_id, int(wanted))
             return wanted
         key = (network_id, str(block.subnet))
         taken = is_taken if assigned else held.__contains__  # a full subnet is searched much faster
@@ -146,7 +146,7 @@ class Reservations:
             raise CannotAllocate(f"no address is left in {block.subnet}")
         self._undo.append(partial(self._recent.__setitem__, key, self._next(key)))
         self._recent[key] = number + 1
-        self._give(network_id, number)
+        self._assign_address(network_id, number)
         return type(block.subnet.network_address)(number)
 
     def take_vxlan(self, wanted: int | None = None) -> int:
@@ -235,7 +235,7 @@ class Reservations:
         yield from self._allocations.subnets.overlapping(subnet)
         yield from self._subnets.overlapping(subnet)
 
-    def _give(self, network_id: str, number: int) -> None:
+    def _assign_address(self, network_id: str, number: int) -> None:
         assigned = self._addresses.setdefault(network_id, set())
         assigned.add(number)
         self._undo.append(partial(assigned.discard, number))

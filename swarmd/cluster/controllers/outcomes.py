@@ -147,8 +147,8 @@ def _judge_tasks(view: View, service: api.Service, since: float, now: float) -> 
     errors = [
         task.status.err or "a task failed" for task in (*unplaced, *(recent if live else failed))
     ]
-    last_news = max([since, *map(reported_at, unplaced or tasks)])
-    is_stuck = bool(unplaced or not live) and now - last_news >= STUCK_SECONDS
+    last_report_at = max([since, *map(reported_at, unplaced or tasks)])
+    is_stuck = bool(unplaced or not live) and now - last_report_at >= STUCK_SECONDS
     if is_crashing or is_stuck:
         return _Verdict(Outcome.FAILED, errors[-1] if errors else "it has no task")
     return _Verdict(Outcome.DEPLOYING, errors[-1] if errors else "")

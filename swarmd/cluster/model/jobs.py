@@ -63,13 +63,13 @@ def next_slots(spec: api.ServiceSpec, tasks: Sequence[api.Task]) -> Iterator[int
     total = min(total, limits.TASKS_PER_SERVICE_MAX)
     complete = len({task.slot for task in tasks if task.status.state == _State.COMPLETE})
     at_work = sum(is_wanted(task) and task.status.state != _State.COMPLETE for task in tasks)
-    at_work += _given_up_lately(tasks)
+    at_work += _count_recently_failed_slots(tasks)
     count = min(concurrent - at_work, total - complete - at_work)
     taken = {task.slot for task in tasks}
     return islice((slot for slot in range(total) if slot not in taken), max(count, 0))
 
 
-def _given_up_lately(tasks: Sequence[api.Task]) -> int:
+def _count_recently_failed_slots(tasks: Sequence[api.Task]) -> int:
     """Return the number of slots that have failed permanently since the last completed task.
 
     They count as running tasks until another task completes. So a job whose tasks all fail stops,

@@ -79,7 +79,7 @@ class Orchestrator(Planner):
         if isinstance(obj, api.Task):
             return [obj.service_id] if obj.service_id and _needs_plan(event, obj, view) else []
         if isinstance(obj, api.Node) and view.count(api.Service):
-            return _concerned_by_node(event, obj, view)
+            return _affected_by_node(event, obj, view)
         if isinstance(obj, api.Resource):
             return schedules.service_ids(obj)
         return []
@@ -209,7 +209,7 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
 def _restart(changes: ServiceChanges, task: api.Task) -> None:
     """Shut down an ended task, and create its replacement if the restart policy allows one."""
     refused = is_global(changes.service) and not (
-        _is_global_on_removed_node(changes, task) or _node_takes_another(changes, task.node_id)
+        _is_global_on_removed_node(changes, task) or _can_replace_on_node(changes, task.node_id)
     )
     there = changes.tasks_there(task)
     needless = refused or _is_superseded(changes, task, there)
@@ -254,7 +254,7 @@ def _is_global_on_removed_node(changes: ServiceChanges, task: api.Task) -> bool:
     return mode == "global" and changes.view.get(api.Node, task.node_id) is None
 
 
-def _node_takes_another(changes: ServiceChanges, node_id: str) -> bool:
+def _can_replace_on_node(changes: ServiceChanges, node_id: str) -> bool:
     """True if a task on this node may be replaced there.
 
     False if the node is lost, paused, unfit or without an engine.
@@ -290,7 +290,7 @@ def _needs_plan(event: Event, task: api.Task, view: View) -> bool:
     return service is not None and service.HasField("update_status")
 
 
-def _concerned_by_node(event: Event, node: api.Node, view: View) -> Iterable[Key]:
+def _affected_by_node(event: Event, node: api.Node, view: View) -> Iterable[Key]:
     """Return the ids of services whose tasks may need a change because a node has changed.
 
     These are the services with tasks on a node that was lost, and the global services and jobs.

@@ -44,7 +44,7 @@ def reconcile(
     # A SwarmKit manager may have stored any number.
     wanted = min(changes.service.spec.replicated.replicas, limits.TASKS_PER_SERVICE_MAX)
     if wanted >= len(live):
-        for slot in _free_numbers(live, _due(changes, live, wanted - len(live))):
+        for slot in _free_numbers(live, _creatable_count(changes, live, wanted - len(live))):
             if not changes.has_capacity():
                 return progress
             fill(changes, dead.pop(slot, ()), slot=slot)
@@ -95,7 +95,7 @@ def _slots(service: api.Service, tasks: Iterable[api.Task]) -> tuple[Slots, Slot
     return {slot: live[slot] for slot in sorted(live)}, {slot: dead[slot] for slot in sorted(dead)}
 
 
-def _due(changes: ServiceChanges, live: Slots, missing: int) -> int:
+def _creatable_count(changes: ServiceChanges, live: Slots, missing: int) -> int:
     """Return how many of the missing tasks may be created now."""
     if len(live) + missing <= UNASSIGNED_MAX:
         return missing
@@ -122,16 +122,18 @@ def _keep(live: Slots, wanted: int) -> Slots:
     Slots with a running task are kept first. Then come those whose task is starting, is waiting for
     a node, or is no longer restarted. Ties are broken so that the tasks stay evenly spread.
     """
-    best = {slot: min(held, key=_distance) for slot, held in live.items()}
+    best = {slot: min(held, key=_distance_from_running) for slot, held in live.items()}
     on_node: Counter[str] = Counter()
     ranked = []
-    for distance, slot in sorted((_distance(task), slot) for slot, task in best.items()):
+    for distance, slot in sorted(
+        (_distance_from_running(task), slot) for slot, task in best.items()
+    ):
         on_node[best[slot].node_id] += 1
         ranked.append((distance, on_node[best[slot].node_id], slot))
     return {slot: live[slot] for slot in sorted(slot for *_, slot in sorted(ranked)[:wanted])}
 
 
-def _distance(task: api.Task) -> int:
+def _distance_from_running(task: api.Task) -> int:
     """Return how far a task is from running, from 0 to 3."""
     if task.status.state == _State.RUNNING:
         return 0

@@ -216,9 +216,9 @@ class Raft:
 
     def randomize(self) -> None:
         """Choose at random how long to wait for a leader before starting an election."""
-        self._draw(self.timing.stand_ticks)
+        self._randomize_timeout(self.timing.stand_ticks)
 
-    def _draw(self, wait: tuple[int, int] | None) -> None:
+    def _randomize_timeout(self, wait: tuple[int, int] | None) -> None:
         election_ticks = self.timing.election_ticks
         low, high = wait or (election_ticks, 2 * election_ticks - 1)
         self.randomized_ticks = low + self.jitter.below(high - low + 1)
@@ -231,7 +231,7 @@ class Raft:
         """
         if self.timing.retry_ticks is not None:
             first = self.elections == 1
-            self._draw(self.timing.retry_ticks if first else self.timing.stand_ticks)
+            self._randomize_timeout(self.timing.retry_ticks if first else self.timing.stand_ticks)
 
     def set_timers(self, timing: Timing) -> None:
         """Change the timers now.

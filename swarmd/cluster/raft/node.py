@@ -102,7 +102,7 @@ class RawNode:
         """
         self._raft = Raft(config, storage, trace)
         self._pending: _Pending | None = None
-        self._hard = self._hard_now()
+        self._hard = self._current_hard_state()
         self._soft = self._raft.soft_state()
 
     @property
@@ -284,7 +284,7 @@ class RawNode:
             or log.unstable.has_next_entries()
             or log.has_next_committed()
             or log.unstable.next_snapshot() is not None
-            or self._hard != self._hard_now()
+            or self._hard != self._current_hard_state()
             or self._soft != raft.soft_state()
         )
 
@@ -299,7 +299,7 @@ class RawNode:
         entries = log.unstable.next_entries()
         committed = log.next_committed()
         snapshot = log.unstable.next_snapshot()
-        hard, soft = self._hard_now(), raft.soft_state()
+        hard, soft = self._current_hard_state(), raft.soft_state()
         settles = self._settles_members(committed)
         ready = Ready(
             soft_state=soft if soft != self._soft else None,
@@ -433,7 +433,7 @@ class RawNode:
         """The configuration as applied by now, for snapshots taken at the applied index."""
         return self._raft.membership.conf_state()
 
-    def _hard_now(self) -> tuple[int, int, int]:
+    def _current_hard_state(self) -> tuple[int, int, int]:
         raft = self._raft
         return raft.term, raft.vote, raft.log.committed
 

@@ -59,12 +59,12 @@ def slot_key(service_id: str, slot: int) -> str:
     return f"{service_id}/{slot}"
 
 
-def _in_spec(obj: Any) -> api.Annotations:
+def _spec_annotations(obj: Any) -> api.Annotations:
     annotations: api.Annotations = obj.spec.annotations
     return annotations
 
 
-def _on_top(obj: Any) -> api.Annotations:
+def _top_level_annotations(obj: Any) -> api.Annotations:
     annotations: api.Annotations = obj.annotations
     return annotations
 
@@ -111,16 +111,16 @@ _NONE: Mapping[str, Indexer] = {}
 # Names are unique within a kind as listed in docs/reference/protocol.md#store-rules. There, names
 # are not checked when a Resource is updated, and Extensions are never updated.
 KINDS: tuple[Kind, ...] = (
-    Kind(api.Node, "node", "nodes", _in_spec, _NODE),
-    Kind(api.Service, "service", "services", _in_spec, _SERVICE, True, True),
-    Kind(api.Task, "task", "tasks", _on_top, _TASK),
-    Kind(api.Network, "network", "networks", _in_spec, _NONE, True, True),
-    Kind(api.Cluster, "cluster", "clusters", _in_spec, _NONE, True, True),
-    Kind(api.Secret, "secret", "secrets", _in_spec, _NONE, True, True),
-    Kind(api.Config, "config", "configs", _in_spec, _NONE, True, True),
-    Kind(api.Resource, "resource", "resources", _on_top, _RESOURCE, True),
-    Kind(api.Extension, "extension", "extensions", _on_top, _NONE, True),
-    Kind(api.Volume, "volume", "volumes", _in_spec, _NONE, True, True),
+    Kind(api.Node, "node", "nodes", _spec_annotations, _NODE),
+    Kind(api.Service, "service", "services", _spec_annotations, _SERVICE, True, True),
+    Kind(api.Task, "task", "tasks", _top_level_annotations, _TASK),
+    Kind(api.Network, "network", "networks", _spec_annotations, _NONE, True, True),
+    Kind(api.Cluster, "cluster", "clusters", _spec_annotations, _NONE, True, True),
+    Kind(api.Secret, "secret", "secrets", _spec_annotations, _NONE, True, True),
+    Kind(api.Config, "config", "configs", _spec_annotations, _NONE, True, True),
+    Kind(api.Resource, "resource", "resources", _top_level_annotations, _RESOURCE, True),
+    Kind(api.Extension, "extension", "extensions", _top_level_annotations, _NONE, True),
+    Kind(api.Volume, "volume", "volumes", _spec_annotations, _NONE, True, True),
 )
 BY_TYPE: Mapping[type[Any], Kind] = {kind.type: kind for kind in KINDS}
 BY_TARGET: Mapping[str, Kind] = {kind.target: kind for kind in KINDS}

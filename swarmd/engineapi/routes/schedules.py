@@ -24,8 +24,8 @@ from swarmd.engineapi.routes import Table
 
 START_SECONDS_MAX = 15.0
 POLL_SECONDS = 0.05
-_STOCK_LEADER = "the leader, node {}, is a Docker Engine"
-_PAUSED_WARNING = f"{_STOCK_LEADER}: scheduled jobs do not run until a swarmd manager leads"
+_DOCKER_LEADER = "the leader, node {}, is a Docker Engine"
+_PAUSED_WARNING = f"{_DOCKER_LEADER}: scheduled jobs do not run until a swarmd manager leads"
 
 
 async def schedules_of(context: Context, services: Sequence[api.Service]) -> dict[str, Json]:
@@ -54,7 +54,7 @@ async def prepare(context: Context, spec: api.ServiceSpec) -> list[str]:
     leader = await context.backend.leader_without(HISTORIES.name)
     if leader and spec.HasField("global_job"):
         raise unavailable(
-            f"{_STOCK_LEADER.format(leader)}, and would run this global job at once, not at its "
+            f"{_DOCKER_LEADER.format(leader)}, and would run this global job at once, not at its "
             "time. Try again when a swarmd manager leads"
         )
     return [_PAUSED_WARNING.format(leader)] if leader else []
@@ -88,7 +88,7 @@ async def run_service(context: Context, call: RestCall) -> web.StreamResponse:
             f"`swarmctl service update --force {name}`"
         )
     if leader := await context.backend.leader_without(HISTORIES.name):
-        raise unavailable(f"{_STOCK_LEADER.format(leader)}, which cannot start a run on request")
+        raise unavailable(f"{_DOCKER_LEADER.format(leader)}, which cannot start a run on request")
     await _request_run(context, service.id, force)
     reply = await context.control().get_service(service_id=service.id)
     iteration = reply.service.job_status.job_iteration.index

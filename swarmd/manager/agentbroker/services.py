@@ -41,7 +41,7 @@ class _LeaderState:
     def on_batch(self, batch: Batch) -> None:
         """End the commands on nodes that are down.
 
-        A stream to a dead host can look open for long.
+        A stream to a dead host can appear open for a long time.
         """
         if not (self.execs.by_id or self.operations.by_id) or api.Node not in batch.kinds:
             return

@@ -249,12 +249,12 @@ class AuditLog:
     def _is_new(self) -> bool:
         return self._files is not None and not self._files.last.number and not self._pending
 
-    async def read(self, look: Callable[[StoredLog], T]) -> T:
-        """Read the log in a thread, pass it to `look`, and return the result of `look`.
+    async def read(self, reader: Callable[[StoredLog], T]) -> T:
+        """Read the log in a thread, pass it to `reader`, and return the result of `reader`.
 
         Raises `Unavailable`.
         """
-        return await self._with_files(lambda files: look(files.read()))
+        return await self._with_files(lambda files: reader(files.read()))
 
     async def search(
         self, query: api.AuditQuery, node_id: str, changes: Collection[str]

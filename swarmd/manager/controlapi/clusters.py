@@ -21,7 +21,7 @@ UNLOCK_KEY_BYTES = 32
 ATTEMPTS_MAX = 5
 
 
-class _Moved(Exception):
+class _ClusterChanged(Exception):
     """The cluster object changed while its new root CA was computed: compute the CA again."""
 
 
@@ -74,7 +74,7 @@ class ClusterCalls(ObjectCalls):
             try:
                 with self.needs.asking(request.cluster_id, peer):
                     updated = await self.needs.committer.update(change)
-            except _Moved:
+            except _ClusterChanged:
                 continue
             response = api.UpdateClusterResponse()
             redact.copy_cluster(updated, response.cluster)
@@ -102,7 +102,7 @@ class ClusterCalls(ObjectCalls):
         if stored.meta.version.index != request.cluster_version.index:
             raise Conflict
         if stored.meta.version.index != seen:
-            raise _Moved
+            raise _ClusterChanged
         cluster = edit(stored)
         cluster.spec.CopyFrom(request.spec)
         cluster.root_ca.CopyFrom(root_ca)

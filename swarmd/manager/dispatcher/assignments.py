@@ -238,7 +238,7 @@ class AssignmentSet:
         self._users.setdefault(key, {})[user] = None
         if key in self._has and not again:
             return
-        assignment = self._whole(view, key, user)
+        assignment = self._assignment_with_data(view, key, user)
         if assignment is None:
             return
         self._has.add(key)
@@ -246,7 +246,7 @@ class AssignmentSet:
             assignment=assignment, action=api.AssignmentChange.UPDATE
         )
 
-    def _whole(self, view: View, key: Key, user: str) -> api.Assignment | None:
+    def _assignment_with_data(self, view: View, key: Key, user: str) -> api.Assignment | None:
         """Return a secret or config with its data, for the task or volume with the id `user`.
 
         Returns None and logs a warning if it is missing, or if only a plugin could provide the

@@ -224,11 +224,11 @@ def _only_annotations_changed(event: Event, new: api.Node) -> bool:
         and before.desired_role == after.desired_role
         and before.membership == after.membership
         and before.availability == after.availability
-        and (event.only_spec or _acted_upon(old) == _acted_upon(new))
+        and (event.only_spec or _fields_used_by_agent(old) == _fields_used_by_agent(new))
     )
 
 
-def _acted_upon(node: api.Node) -> tuple[object, ...]:
+def _fields_used_by_agent(node: api.Node) -> tuple[object, ...]:
     """Return the parts of a node object that the node acts upon, except its spec.
 
     Whenever a Docker Engine node gets its object, it sets up the networks of `attachments` (or of

@@ -270,7 +270,7 @@ class LeaderState:
 
     def disconnect_node(self, node_id: str) -> None:
         """End the session of a node that was told to connect to another manager."""
-        self._lose(node_id, writes.DISCONNECTED, writes.FINDING_MANAGER)
+        self._mark_lost(node_id, writes.DISCONNECTED, writes.FINDING_MANAGER)
 
     # Timers ------------------------------------------------------------------------
 
@@ -288,14 +288,14 @@ class LeaderState:
             if node is not None and node.status.state == writes.UNKNOWN:
                 text = writes.UNKNOWN_HEARTBEAT_FAILURE
             log.info("node %s: %s", node_id, text)
-            self._lose(node_id, writes.DOWN, text)
+            self._mark_lost(node_id, writes.DOWN, text)
         for node_id in self.table.orphaned(now):
             log.info("node %s has been down for a day, giving up its tasks", node_id)
             self._orphans[node_id] = None
             self._pending.set()
         REGISTERED.set(len(self.table))
 
-    def _lose(self, node_id: str, state: api.NodeStatus.State, text: str) -> None:
+    def _mark_lost(self, node_id: str, state: api.NodeStatus.State, text: str) -> None:
         self.table.remove(node_id)
         if self._store.view().get(api.Node, node_id) is not None:
             self.table.add_down(node_id, self._clock.monotonic())
@@ -414,7 +414,7 @@ class LeaderState:
     async def _flush_statuses(self) -> None:
         statuses, self._statuses = self._statuses, {}
         view = self._store.view()
-        fresh, left = self._affordable(statuses)
+        fresh, left = self._split_by_rate_limit(statuses)
         self._held = len(left)
         batched = list(writes.task_batches(view, fresh, lambda id: statuses[id].ByteSize()))
         try:
@@ -430,7 +430,9 @@ class LeaderState:
                 self.queue_statuses(newer.items())
                 self._pending.set()
 
-    def _affordable(self, statuses: dict[str, api.TaskStatus]) -> tuple[list[str], list[str]]:
+    def _split_by_rate_limit(
+        self, statuses: dict[str, api.TaskStatus]
+    ) -> tuple[list[str], list[str]]:
         """Return the ids of tasks whose reports can be written now, and of those that must wait.
 
         Reports wait while their node has used up its limit of bytes, or its share of one write.

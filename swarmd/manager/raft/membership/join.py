@@ -135,7 +135,7 @@ async def join_group(
             try:
                 return await _join(client, addr, lost, stored)
             except SwarmError as error:
-                if _ends(error, unsure):
+                if _is_definite_rejection(error, unsure):
                     raise CannotJoin(error) from error
                 unsure = unsure or not is_final(error)
                 failure = error
@@ -149,7 +149,7 @@ async def join_group(
         attempt += 1
 
 
-def _ends(error: SwarmError, unsure: bool) -> bool:
+def _is_definite_rejection(error: SwarmError, unsure: bool) -> bool:
     """True if the response proves that this node is not a member and will not become one.
 
     `unsure`: an earlier request may have succeeded although its response was lost.
@@ -164,7 +164,7 @@ async def _join(
 ) -> api.JoinResponse:
     response = await _ask_with_stored_managers(client, addr, stored)
     if response.raft_id in lost:
-        await _give_up(client, response.raft_id)
+        await _remove_former_member(client, response.raft_id)
         response = await _ask_with_stored_managers(client, addr, stored)
         if response.raft_id in lost:
             raise Unavailable(f"an old member list still has raft member {response.raft_id:x}")
@@ -211,7 +211,7 @@ async def _ask(client: RpcClient, addr: str, metadata: Metadata = ()) -> api.Joi
     return response
 
 
-async def _give_up(client: RpcClient, raft_id: int) -> None:
+async def _remove_former_member(client: RpcClient, raft_id: int) -> None:
     """Remove the Raft member that this node was before it lost its log.
 
     The leader still lists that member, and has answered the request to join with its id. But this

@@ -52,7 +52,7 @@ class OwnRemoval:
         """
         is_new, raft = raft_id not in self._reported_by, self._raft
         self._reported_by.add(raft_id)
-        if raft.leaving or raft_id == self._leader or self._gets_no_leader():
+        if raft.leaving or raft_id == self._leader or self._cannot_elect_leader():
             for reporter in sorted(self._reported_by):
                 raft.report_removed(reporter)
         elif is_new:
@@ -62,7 +62,7 @@ class OwnRemoval:
                 self._leader,
             )
 
-    def _gets_no_leader(self) -> bool:
+    def _cannot_elect_leader(self) -> bool:
         """True if the members that reported no removal are too few, or elect no leader in time."""
         if self._raft.leader() is not None:
             return False

@@ -278,7 +278,7 @@ class RaftNode:
             self._listeners.call()
         if self._read_indexer.observe(raw):
             self._send_heartbeats(raw)
-        self._tune(raw)
+        self._update_timeouts(raw)
         self._wake.set()
 
     def report_unreachable(self, raft_id: int) -> None:
@@ -404,7 +404,7 @@ class RaftNode:
             self._timers.tick()
             self._activity.tick()
             self._removal_grace.tick()
-            self._tune(raw)
+            self._update_timeouts(raw)
             raw.tick()
             self._read_indexer.tick()
             self._persisting_ticks += 1 if self._persisting else 0
@@ -420,7 +420,7 @@ class RaftNode:
         if self._persisting_ticks < SLOW_DISK_TICKS:
             self._send(raw.take_heartbeats())
 
-    def _tune(self, raw: RawNode) -> None:
+    def _update_timeouts(self, raw: RawNode) -> None:
         """Set the core's timeouts: shorter ones if enough members support them (see `timers`)."""
         if self._role is Role.LEADER:
             self._timers.on_members(raw.voters)
@@ -493,7 +493,7 @@ class RaftNode:
             self._activity.begin()
         self._role = soft.role
         self._timers.on_state(soft.role, soft.leader)
-        self._tune(self._core())
+        self._update_timeouts(self._core())
         if lost:
             log.warning("raft: %x lost leadership at term %d", self.id, self._term)
             self._resign()

@@ -203,7 +203,7 @@ class PeerConnection:
             await self._drop()
         if not isinstance(error, ClosedLocally):  # after `refresh`: it says nothing about the peer
             self._mark_inactive(error)
-        self._lose(message)
+        self._report_lost(message)
 
     def _mark_inactive(self, error: SwarmError | TimeoutError) -> None:
         if self.active and not self._retired:
@@ -216,7 +216,7 @@ class PeerConnection:
         self.active = True
         self._failures = 0
 
-    def _lose(self, message: raftpb.Message) -> None:
+    def _report_lost(self, message: raftpb.Message) -> None:
         _lost.inc()
         self._reports.unreachable(self.raft_id)
         if message.type == raftpb.MsgSnap:
@@ -224,7 +224,7 @@ class PeerConnection:
 
     def _lose_all(self) -> None:
         while self._queue:
-            self._lose(self._queue.take())
+            self._report_lost(self._queue.take())
 
     # The connection
 
