@@ -13,7 +13,14 @@ from swarmd.cluster.model.jobs import has_job_mode
 from swarmd.cluster.model.names import placed_name
 from swarmd.cluster.model.revisions import Outcome, Revision, is_same_release, recorded_spec
 from swarmd.cluster.model.schedules import is_waiting_job
-from swarmd.cluster.model.states import has_ended, is_running, is_unplaced, is_wanted, reported_at
+from swarmd.cluster.model.states import (
+    has_ended,
+    is_running,
+    is_unplaced,
+    is_wanted,
+    reported_at,
+    waits_for_other_task,
+)
 from swarmd.cluster.orchestrator.updatestatus import PAUSED, UNDER_WAY
 from swarmd.cluster.scheduler.dependencies import is_complete
 from swarmd.cluster.store import View
@@ -143,7 +150,7 @@ def _judge_tasks(view: View, service: api.Service, since: float, now: float) -> 
     running_since = now - (RECOVERED_SECONDS if is_crashing else _stable_seconds(service))
     if _is_up(service, current, live, running_since):
         return _Verdict(Outcome.SUCCEEDED)
-    unplaced = [t for t in live if is_unplaced(t) and not t.status.err.startswith("waiting for ")]
+    unplaced = [task for task in live if is_unplaced(task) and not waits_for_other_task(task)]
     errors = [
         task.status.err or "a task failed" for task in (*unplaced, *(recent if live else failed))
     ]

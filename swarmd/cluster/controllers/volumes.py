@@ -12,7 +12,7 @@ from swarmd import api
 from swarmd.base.errors import FailedPrecondition
 from swarmd.base.labels import VOLUME_BINDING_LABEL
 from swarmd.cluster.model import volumes
-from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, is_wanted
+from swarmd.cluster.model.states import Obstacle, is_wanted, obstacle_of
 from swarmd.cluster.model.volumes import BINDINGS, Binding, Copy
 from swarmd.cluster.orchestrator.tasks import is_start_first
 from swarmd.cluster.scheduler import volumerules
@@ -87,10 +87,9 @@ def waiting_tasks(view: View) -> list[tuple[api.Task, Requirement]]:
     """Return the tasks for which the scheduler has found no node because of a volume."""
     bindings, found = Bindings(view), []
     for task in view.by(api.Task, "waiting", number(api.TaskState.PENDING)):
-        is_stuck = is_wanted(task) and task.status.message != WAITS_FOR_PREDECESSOR
-        requirement = (
-            volumerules.requirement(bindings, task) if is_stuck and task.status.err else None
-        )
+        if not is_wanted(task) or obstacle_of(task, ()) is not Obstacle.OTHER:
+            continue
+        requirement = volumerules.requirement(bindings, task)
         if requirement is not None and task.status.err.startswith(requirement.reason):
             found.append((task, requirement))
     return found

@@ -12,11 +12,12 @@ from swarmd import api
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.model.nodes import lacks_engine
 
-# Docker's `Task` has no field for the reason why it waits, only the texts in its status. These two
-# are stored, and the orchestrator acts on them, perhaps under a leader of another version. Do not
-# reword them, and read them only through `obstacle_of`.
+# Docker's `Task` has no field for the reason why it waits, only the texts in its status. They
+# are stored, and other control loops act on them, perhaps under a leader of another version. Do not
+# reword them, and read them only through the functions of this module.
 WAITS_FOR_PREDECESSOR = "waiting for the task that it replaces to stop"  # the scheduler's message
 NO_ADDRESS = "no address is left in network "  # the allocator's error, before the network's name
+WAITING_FOR = "waiting for "  # the scheduler's error, before a dependency or a volume's last user
 # The message of a task that a manager has rejected. Such a task may have been running.
 REJECTED_BY_ENFORCER = "task rejected by constraint enforcer"
 
@@ -41,6 +42,11 @@ def obstacle_of(task: api.Task, predecessors: Iterable[api.Task]) -> Obstacle | 
     held = {use.network.spec.annotations.name for old in predecessors for use in old.networks}
     full = task.status.err.removeprefix(NO_ADDRESS)
     return Obstacle.ADDRESS_OF_PREDECESSOR if full in held else Obstacle.ADDRESS
+
+
+def waits_for_other_task(task: api.Task) -> bool:
+    """True if an unplaced task waits for a dependency, or for another task to release a volume."""
+    return task.status.err.startswith(WAITING_FOR)
 
 
 def is_unplaced(task: api.Task) -> bool:

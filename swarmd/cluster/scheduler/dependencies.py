@@ -13,7 +13,7 @@ from swarmd.base.labels import NAMESPACE_LABEL, Dependency
 from swarmd.cluster.model.extensions import dependencies
 from swarmd.cluster.model.jobs import job_size
 from swarmd.cluster.model.schedules import was_restored
-from swarmd.cluster.model.states import is_wanted
+from swarmd.cluster.model.states import WAITING_FOR, is_wanted
 from swarmd.cluster.store import View
 
 _State = api.TaskState
@@ -60,7 +60,7 @@ def waiting_reason(view: View, service: api.Service, results: _Results | None = 
         if results[key]:
             continue
         name = dependency.service.removeprefix(f"{stack}_") if stack else dependency.service
-        text = f"waiting for {name} {_GOALS[dependency.condition]}"
+        text = f"{WAITING_FOR}{name} {_GOALS[dependency.condition]}"
         return f"{text} (there is no such service)" if other is None else text
     return ""
 

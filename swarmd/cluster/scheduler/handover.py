@@ -13,7 +13,7 @@ from swarmd import api
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.model.extensions import seconds_to_stop
 from swarmd.cluster.model.names import slot_name
-from swarmd.cluster.model.states import is_wanted
+from swarmd.cluster.model.states import WAITING_FOR, is_wanted
 from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.scheduler.mounts import mounted_volumes
@@ -50,7 +50,7 @@ def handover_wait(view: View, bindings: Bindings, task: api.Task, now: float) ->
                 told_at = max(seconds(other.meta.updated_at), seconds(node.meta.updated_at))
                 grace = seconds_to_stop(other)
                 reason = (
-                    f"waiting for an earlier task, {slot_name(other)}, to stop: it still has the "
+                    f"{WAITING_FOR}an earlier task, {slot_name(other)}, to stop: it still has the "
                     f"volume {min(common)} on node {bindings.hostname(min(common), node_id)}"
                 )
                 waits.append(Wait(told_at + grace + STOP_MARGIN_SECONDS, reason))
