@@ -18,11 +18,10 @@ from swarmd.classic.commands.settings import (
     duration_option,
     heartbeat_of,
     hub_options,
-    make_backend,
     refusing,
     run,
 )
-from swarmd.classic.discovery.backends import DiscoveryBackend
+from swarmd.classic.discovery.backends import DiscoveryBackend, backend_for
 from swarmd.classic.discovery.entries import is_address, without_secret
 from swarmd.gocompat.durations import SECOND, show_duration
 
@@ -71,7 +70,7 @@ def join(
         if ttl_seconds <= heartbeat_seconds:
             raise InvalidArgument("--ttl must be strictly superior to the heartbeat value")
         settings = discovery_settings(hub_url, discovery_opt, ttl_seconds)
-        backend = make_backend(url, settings)
+        backend = backend_for(url, settings)
         shown = without_secret(url)
         entropy = SystemEntropy()
         run(lambda: announce(backend, addr, heartbeat_seconds, delay_seconds, shown, entropy))

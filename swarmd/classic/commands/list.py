@@ -15,10 +15,9 @@ from swarmd.classic.commands.settings import (
     discovery_url,
     duration_option,
     hub_options,
-    make_backend,
     refusing,
 )
-from swarmd.classic.discovery.backends import DiscoveryBackend
+from swarmd.classic.discovery.backends import DiscoveryBackend, backend_for
 
 
 @click.command(cls=GoCommand)
@@ -32,7 +31,7 @@ def list_members(timeout: str, hub_url: str, discovery_opt: Sequence[str], disco
         seconds = duration_option("timeout", timeout)
         if seconds <= 0:
             raise InvalidArgument("--timeout should be a positive number")
-        backend = make_backend(url, discovery_settings(hub_url, discovery_opt))
+        backend = backend_for(url, discovery_settings(hub_url, discovery_opt))
         for address in asyncio.run(_fetch(backend, seconds)):
             click.echo(address)
 

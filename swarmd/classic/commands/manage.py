@@ -23,11 +23,11 @@ from swarmd.classic.commands.settings import (
     duration_option,
     heartbeat_of,
     hub_options,
-    make_backend,
     refusing,
     run,
 )
 from swarmd.classic.commands.tls import contexts
+from swarmd.classic.discovery.backends import backend_for
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.creation import ContainerCreator
 from swarmd.classic.engines.engine import EngineSettings
@@ -95,7 +95,7 @@ def manage(**options: Any) -> None:
         settings = engine_settings(options, overcommit)
         heartbeat = heartbeat_of(options["heartbeat"])
         found = discovery_settings(options["hub_url"], options["discovery_opt"])
-        backend = make_backend(url, found)
+        backend = backend_for(url, found)
         entropy = SystemEntropy()
         scheduler = ContainerScheduler(
             entropy, options["strategy"], options["filters"] or tuple(FILTERS)

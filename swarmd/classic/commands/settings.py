@@ -13,7 +13,7 @@ import click
 
 from swarmd.base.aio import first_of, race
 from swarmd.base.errors import InvalidArgument, SwarmError
-from swarmd.classic.discovery.backends import DiscoveryBackend, DiscoverySettings, backend_for
+from swarmd.classic.discovery.backends import DiscoverySettings
 from swarmd.gocompat.durations import SECOND, parse_duration
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -66,11 +66,6 @@ def discovery_settings(
             raise InvalidArgument("--discovery-opt must contain key=value strings")
         values[key] = value
     return DiscoverySettings(hub_url, int(ttl_seconds), values.get(CA_OPTION, ""))
-
-
-def make_backend(url: str, settings: DiscoverySettings) -> DiscoveryBackend:
-    """Return the client for the discovery service at `url`. Raises `SwarmError`."""
-    return backend_for(url, settings)
 
 
 def heartbeat_of(text: str) -> float:

@@ -240,7 +240,7 @@ async def test_create_join_and_list_against_a_service(tmp_path: Path) -> None:
         assert is_token(token)
         assert "whole secret" in created.stderr
         settings = join_module.discovery_settings(base, (), 5)
-        backend = join_module.make_backend(f"token://{token}", settings)
+        backend = join_module.backend_for(f"token://{token}", settings)
         entropy = SeededEntropy(1)
         tasks.spawn(
             join_module.announce(backend, "10.0.0.1:2376", 1.0, 0.01, "shown", entropy), "join"
