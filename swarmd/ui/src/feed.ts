@@ -1,6 +1,6 @@
 // Keep the model up to date: read everything once, then follow the daemon's streams.
 //
-// swarmd sends events, tasks and their changes in one stream. A stock daemon sends only events, so
+// swarmd sends events, tasks and their changes in one stream. A Docker Engine sends only events, so
 // its tasks are read again: those of the services that changed or are not at their desired state
 // right after the event and then about once a second, all about every two. Each reading earns a pause
 // of a hundred times its duration, so that an open page costs the manager about 1 % of a processor.
@@ -20,7 +20,7 @@ const SECOND = 1000;
 const GATHER = 50; // milliseconds in which events are gathered before their objects are read
 const ASKED_MAX = 40; // objects asked for by id; for more, all are read
 const SHARE = 100;
-const TASK_COST = 0.05; // milliseconds that a stock daemon needs to list one task
+const TASK_COST = 0.05; // milliseconds that a Docker Engine needs to list one task
 const OWED_MAX = 30 * SECOND; // pauses that may be put off, so that tasks are read soon after an event
 const PAST_SECONDS = 24 * 3600;
 
@@ -70,13 +70,13 @@ async function hidden(signal: AbortSignal): Promise<void> {
 
 export class Feed {
   line: Line = "connecting";
-  /** Whether the daemon is swarmd, which answers more than a stock one. */
+  /** Whether the daemon is swarmd, which answers more than a Docker Engine. */
   ours = false;
   #dirty: Record<Kind, Set<string>> = { node: new Set(), service: new Set(), network: new Set() };
   /** Nodes and services that were read after an event, and whose tasks were not read since. */
   #unread = new Set<string>();
   #reading = false;
-  /** Ends the pause before the tasks of a stock daemon are read. */
+  /** Ends the pause before the tasks of a Docker Engine are read. */
   #wake = (): void => {};
   /** Milliseconds by which the daemon's clock is at least ahead of the browser's. */
   #skew = 0;
@@ -271,7 +271,7 @@ export class Feed {
     });
   }
 
-  /** Read all tasks of a stock daemon, which does not tell that one ended. */
+  /** Read all tasks of a Docker Engine, which does not tell that one ended. */
   async #readAllTasks(signal: AbortSignal): Promise<void> {
     await sleep(SHARE * TASK_COST * this.swarm.tasks.size); // the pause for the first reading
     await repeat(2 * SECOND, signal, async () => {

@@ -1,6 +1,6 @@
 // The view "Join a node": make a join token with limits, copy the command, watch the node arrive.
 //
-// Every swarm has two permanent tokens, too. Stock engines have no others.
+// Every swarm has two permanent tokens, too. Docker Engines have no others.
 
 import type { App, View } from "./app.js";
 import { type Child, type Described, h } from "./dom.js";

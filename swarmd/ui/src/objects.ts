@@ -23,7 +23,7 @@ export interface Node {
   readonly memory: number;
   readonly platform: string;
   readonly engine: string;
-  /** The version of swarmd; empty on a stock engine. */
+  /** The version of swarmd; empty on a Docker Engine. */
   readonly swarmd: string;
   /** Whether it can be part of overlay networks. */
   readonly overlay: boolean;

@@ -5,7 +5,7 @@ import type { Json } from "./objects.js";
 
 const RETRY_MILLISECONDS = 15_000;
 
-/** Repeats one read while the page is visible, never two at a time. A stock daemon is not asked. */
+/** Repeats one read while the page is visible, never two at a time. A Docker Engine is not asked. */
 export class Poll {
   #subject = "";
   #due = 0;
@@ -22,7 +22,7 @@ export class Poll {
     this.#subject = subject;
     this.#isReading = true;
     void read()
-      .catch(() => null) // an older swarmd, a stock leader, no leader: the page does without
+      .catch(() => null) // an older swarmd, a Docker Engine leader, no leader: the page does without
       .then((response) => {
         const wanted = this.take(app, response);
         const pause = response ? wanted : RETRY_MILLISECONDS;

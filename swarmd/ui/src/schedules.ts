@@ -17,7 +17,7 @@ const OVERLAPS: Readonly<Record<string, string>> = {
   allow: "the next one starts too",
 };
 
-/** Why no job runs at its time, such as a stock leader. */
+/** Why no job runs at its time, such as a Docker Engine leader. */
 let warnings: readonly string[] = [];
 
 const poll = new Poll(({ swarm }, response) => {

@@ -2017,13 +2017,13 @@ var Feed = class {
   swarm;
   changed;
   line = "connecting";
-  /** Whether the daemon is swarmd, which answers more than a stock one. */
+  /** Whether the daemon is swarmd, which answers more than a Docker Engine. */
   ours = false;
   #dirty = { node: /* @__PURE__ */ new Set(), service: /* @__PURE__ */ new Set(), network: /* @__PURE__ */ new Set() };
   /** Nodes and services that were read after an event, and whose tasks were not read since. */
   #unread = /* @__PURE__ */ new Set();
   #reading = false;
-  /** Ends the pause before the tasks of a stock daemon are read. */
+  /** Ends the pause before the tasks of a Docker Engine are read. */
   #wake = () => {
   };
   /** Milliseconds by which the daemon's clock is at least ahead of the browser's. */
@@ -2196,7 +2196,7 @@ var Feed = class {
       this.changed();
     });
   }
-  /** Read all tasks of a stock daemon, which does not tell that one ended. */
+  /** Read all tasks of a Docker Engine, which does not tell that one ended. */
   async #readAllTasks(signal) {
     await sleep(SHARE * TASK_COST * this.swarm.tasks.size);
     await repeat(2 * SECOND, signal, async () => {
