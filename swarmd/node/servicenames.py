@@ -41,7 +41,7 @@ class Allocations(Struct, frozen=True):
     former_services: tuple[NamedService, ...] = ()
     networks: tuple[AllocatedNetwork, ...] | None = None
     unsupported: bool = False
-    """The manager is a Docker Engine, which says nothing."""
+    """True if the manager is a Docker Engine, which sends no allocations."""
 
     def warnings(self, attached: Iterable[api.Network]) -> list[str]:
         """Return what is not protected in the node's networks, `attached`."""

@@ -33,8 +33,8 @@ _PRESENCE = re.compile(
     r"|^Mode\.(Global|GlobalJob|Replicated\.Replicas)$"
 )
 _DEFAULTS = {"Isolation": "default", "Runtime": "container", "Propagation": "rprivate"}
-# Names say as much as ids. CreateMountpoint is not stored by older managers, and not worth
-# replacing a running task for.
+# Ids are skipped because the names are compared. CreateMountpoint is skipped because older managers
+# do not store it, and it is not worth replacing a running task for.
 _SKIPPED = ("SecretID", "ConfigID", "CreateMountpoint")
 _HIDDEN = re.compile(r"\.Env\[|\.Options\.|\.DriverOpts\.")
 _DURATION = re.compile(r"(Delay|Interval|Monitor|Period|Timeout|Window)$")

@@ -1,4 +1,4 @@
-"""The published ports of a ServiceSpec, and which of them cannot be had together. Pure."""
+"""The published ports of a ServiceSpec, and which of them conflict. Pure."""
 
 from __future__ import annotations
 

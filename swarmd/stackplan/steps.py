@@ -38,7 +38,7 @@ class Step:
 
     `spec` is the body of the request. In it, the id of a secret or config that is still to be
     created is "". `old` is the stored object. `details` are lines for people, without secrets.
-    Neighbouring steps with the same `batch`, other than 0, can be carried out side by side.
+    Neighbouring steps with the same `batch`, other than 0, can be carried out concurrently.
     """
 
     action: str

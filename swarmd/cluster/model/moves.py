@@ -178,7 +178,7 @@ class Rebalance(Struct, frozen=True):
 
     service_id: str
     progress_at: float
-    """When it began, or a move began or ended last; seconds since the epoch."""
+    """The time of its start or of its last progress, in seconds since the epoch."""
     force: bool = False
     """Whether tasks with data on their node move, too."""
     nodes: tuple[str, ...] | None = None

@@ -146,7 +146,7 @@ def _describe(
     endpoint: api.Endpoint,
     networks: Iterable[tuple[api.Network, Iterable[str]]],
 ) -> Iterator[api.NamedService]:
-    """Yield a service in each overlay network. Aliases that are no DNS names are left out."""
+    """Yield a service in each overlay network. Aliases that are not DNS names are left out."""
     virtual_ips = {vip.network_id: vip.addr for vip in endpoint.virtual_ips}
     count = 0
     for network, aliases in networks:

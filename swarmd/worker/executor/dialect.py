@@ -185,8 +185,8 @@ class PodmanDialect(Dialect, frozen=True):
 async def _qualified_image(calls: JsonClient, text: str) -> str:
     """Return a reference with its registry; `localhost` for an image that was only built here.
 
-    Podman takes a short name for any local image whose name ends so, and pulls from its
-    registry. Whoever may run a service could put such an image there.
+    Podman matches a short name with any local image whose name ends with it, and pulls from that
+    image's registry. Anyone who may run a service could plant such an image.
     """
     image = images.pullable(text)
     if image is None:

@@ -231,7 +231,8 @@ class ContainerDns:
     async def engine_defaults(self) -> ResolvConf:
         """Return what the engine gives containers; without servers if these are the host's.
 
-        The API does not tell that, so a container is asked. Raises `Unreachable`.
+        The API does not report these settings, so a helper container reads them. Raises
+        `Unreachable`.
         """
         async with self._asking:
             dialect, now = await self._engine.dialect(), asyncio.get_running_loop().time()
@@ -259,7 +260,7 @@ class ContainerDns:
     async def redirect(self, key: str, info: Json | None, script: str) -> None:
         """Apply a `redirect_script` to the container whose inspection is `info`, if it runs.
 
-        An empty script takes an earlier one back. Raises `HTTPError`.
+        An empty script undoes an earlier one. Raises `HTTPError`.
         """
         if info is None or not info["State"].get("Running") or info["State"].get("Restarting"):
             self._redirects.pop(key, None)

@@ -20,7 +20,8 @@ from swarmd.worker.executor.container import Json
 NAME = "swarmd-helper"
 IMAGE = f"localhost/{NAME}:latest"
 TIMEOUT_SECONDS = 20.0
-# Of each process. Unlike the engine's option `Memory`, this limit needs no cgroup controller.
+# The memory limit of each process. Unlike the engine's option `Memory`, this limit needs no cgroup
+# controller.
 MEMORY_MAX_KIB = 256 << 10
 _EMPTY_TAR = bytes(10240)
 # Docker Engine and Podman both end an import with a message whose status is the image's id.
