@@ -69,6 +69,16 @@ def update_state(at: Node, service: str) -> str:
     return str(found.get("UpdateStatus", {}).get("State", ""))
 
 
+def wait_for_update_state(at: Node, service: str, state: str) -> None:
+    try:
+        wait_until(f"{service} is {state}", lambda: update_state(at, service) == state, 60)
+    except TimeoutError as error:
+        error.add_note(str(rest(at, "GET", f"/services/{service}").get("UpdateStatus")))
+        for task in tasks(at, service):
+            error.add_note(f"{task['Slot']} {task['ID']} {task['DesiredState']} {task['Status']}")
+        raise
+
+
 def begin_much(at: Node) -> None:
     """Return while `roll` is being updated, `back` rolled back, `late` restarted and `job` run."""
     create(at, "roll", "--replicas", "3", "--update-delay", "3s", "--update-monitor", "1s")
@@ -105,14 +115,12 @@ def seconds(task: dict[str, Any]) -> float:
 
 def check_all_ends_well(at: Node) -> None:
     """Check that everything the former leader began is completed, and nothing is done twice."""
-    wait_until("the update is complete", lambda: update_state(at, "roll") == "completed", 60)
+    wait_for_update_state(at, "roll", "completed")
     assert running(at, "roll", "ROUND=2") == [1, 2, 3]
     assert len(tasks(at, "roll")) == 6, "each was replaced once"
     wait_until("the job is done", lambda: states(at, "job") == {"complete": 6}, 60)
     assert {task.get("Slot", 0) for task in tasks(at, "job")} == {0, 1, 2, 3, 4, 5}
-    wait_until(
-        "the way back is complete", lambda: update_state(at, "back") == "rollback_completed", 60
-    )
+    wait_for_update_state(at, "back", "rollback_completed")
     assert running(at, "back", "100000") == [1, 2]
     assert not running(at, "back", "SLOT = 2")
     wait_until("the failed one ran again", lambda: states(at, "late")["failed"] > 1, 60)

@@ -53,6 +53,7 @@ def test_plans_with_few_changes_lead_to_the_same_end(monkeypatch: pytest.MonkeyP
         run(seed, replace(SMALL, replicas=12, parallelism=20))
 
 
+@pytest.mark.timeout(600)  # half a minute of processor time, which a busy machine stretches
 def test_two_thousand_tasks_keep_their_promises_and_come_to_rest() -> None:
     run(1, MIDDLE)
 

@@ -1,6 +1,6 @@
 """Rolling updates: replace the tasks of a service a few slots at a time, and monitor the new ones.
 
-Start reading at `advance`, which every plan calls once. The phases of a slot are in `phases.py`.
+Start reading at `advance`, which most plans call once. The phases of a slot are in `phases.py`.
 docs/design/updates.md explains the design with an example.
 """
 

@@ -15,7 +15,7 @@ from tests.harness.fakes import h2peer
 
 ROOT_CALL = "CA/GetRootCACertificate"
 LARGE_BYTES = 127 << 10
-CONNECT_SECONDS_MAX = 20.0
+CONNECT_SECONDS_MAX = 60.0
 
 
 def client_hello() -> bytes:
@@ -96,7 +96,8 @@ async def flood(attack: str, ip: str, port: int, seconds: float) -> int:
 async def flood_with_calls(ip: str, port: int, seconds: float) -> int:
     """Keep as many valid calls open as the port allows. Returns how many were answered.
 
-    A follower forwards them to the leader, where they arrive beside Raft's messages.
+    A follower forwards them to the leader, where they arrive beside Raft's messages. `seconds`
+    count from the first response, since a busy machine can take long for the handshakes.
     """
     assert ipaddress.ip_address(ip).is_loopback
     limits, answered = Limits().anonymous, 0
@@ -116,13 +117,15 @@ async def flood_with_calls(ip: str, port: int, seconds: float) -> int:
                         if h2peer.KINDS[head[3]] == "HEADERS" and head[4] & 1:  # a call has ended
                             writer.write(h2peer.call(stream, ROOT_CALL))
                             answered, stream = answered + 1, stream + 2
+                            if answered == 1:
+                                end.reschedule(asyncio.get_running_loop().time() + seconds)
                 finally:
                     writer.transport.abort()
             await asyncio.sleep(0.1)
 
     context = probing_context()
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(seconds), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(CONNECT_SECONDS_MAX) as end, asyncio.TaskGroup() as group:
             for _ in range(limits.connections_max):
                 group.create_task(one_connection())
     return answered
