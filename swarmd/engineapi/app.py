@@ -242,9 +242,9 @@ class EngineAPI:
 
 
 def _body_bytes_max(request: web.Request) -> int:
-    """Return how much memory the body of a request can take. It may be chunked or compressed."""
+    """Return how much memory the body of a request can take. It may be chunked."""
     if not request.body_exists:
         return 0
-    if request.content_length is None or "Content-Encoding" in request.headers:
+    if request.content_length is None:
         return BODY_BYTES_MAX
     return min(request.content_length, BODY_BYTES_MAX)

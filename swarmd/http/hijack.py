@@ -8,50 +8,42 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from aiohttp import EMPTY_PAYLOAD, web
+from aiohttp import StreamReader, web
 from aiohttp.abc import AbstractStreamWriter
 
 from swarmd.base.aio import Tasks
 from swarmd.http.client import Connection, Head
+from swarmd.http.framing import HEAD_BYTES_MAX, FramingError, RequestFraming
 
 # Maximum bytes read from one side that the other side has not taken yet. At the limit, reading
 # pauses.
 _PENDING_BYTES_MAX = 1 << 18
 _PIECE_BYTES_MAX = 1 << 16
-_UPGRADE_HEAD = re.compile(rb"[A-Z]+ [^ \r\n]+ HTTP/1\.[01]\r\n(?:[^\r\n]+\r\n)*\r\n")
-_UPGRADE = re.compile(rb"\r\nupgrade:", re.I)
-_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]+)", re.I)
 # Maximum seconds that a client may keep sending after the engine has ended its side.
 LINGER_SECONDS = 30.0
 # Clients such as `nc` end their direction right after the request, and then read the response. That
 # looks like a client that has gone, so the response gets only so many seconds from the request on.
 HALF_CLOSED_SECONDS = 2.0
-# Maximum bytes of the pipelined requests that wait behind a connection's next request.
-PIPELINED_BYTES_MAX = 1 << 17
-# Maximum bytes of a request's headers, as in nginx. aiohttp alone would accept 1 MB.
-REQUEST_HEAD_BYTES_MAX = 1 << 15
 
 
 class Handler(web.RequestHandler):
     """A client connection that can become a raw stream, and that reports when it is lost.
 
-    Bytes after a request for an upgrade are held back until the engine has responded: aiohttp's
-    parser would take them for the next request, or drop them. If the engine accepts, they belong to
-    the raw stream, otherwise to the next request.
+    aiohttp gets one request at a time, which limits the memory of a connection. Bytes after a
+    request are held back until it has been handled. If it has begun a raw stream, they belong to
+    that stream, otherwise to the next request.
     """
 
     __slots__ = (
-        "_body_left",
+        "_body",
+        "_framing",
         "_half_closed",
-        "_head_bytes",
         "_held",
         "_holding_paused",
-        "_last_body",
         "_received_at",
         "asked",
         "client",
@@ -73,67 +65,75 @@ class Handler(web.RequestHandler):
         self.request: web.BaseRequest | None = None
         """The request that is being answered."""
         self.lost_callbacks: list[Callable[[], object]] = []
-        self._held: bytes | None = None
-        self._body_left = 0
-        self._last_body = EMPTY_PAYLOAD  # of the newest request whose head is complete
-        self._head_bytes = 0  # received since the end of that body
+        self._held = b""  # received, and not yet passed to aiohttp
+        self._framing = RequestFraming()
+        self._body: StreamReader | None = None  # None until that request has reached its handler
         self._received_at = float("-inf")
         self._half_closed: asyncio.TimerHandle | None = None  # ends the connection
         self._holding_paused = False
 
     def data_received(self, data: bytes) -> None:
-        """Pass data to the raw stream or to aiohttp, or keep it until an upgrade is decided."""
+        """Pass data to the raw stream or to aiohttp, or hold it back for the next request."""
         if self.raw is not None:
             self.raw.feed_data(data)
             return
         self._received_at = self._loop.time()
-        if self._held is None:
-            end = _upgrade_end(data) if b"pgrade:" in data else None
-            if end is None:
-                self._parse(data)
-                return
-            self._held = b""
-            self._body_left = end
-        if self._body_left:
-            part, data = data[: self._body_left], data[self._body_left :]
-            self._body_left -= len(part)
-            self._parse(part)
-        if data:
-            self._held += data
-            if len(self._held) > _PENDING_BYTES_MAX and not self._holding_paused:
-                self._holding_paused = True
-                self._pause()
+        if not data:  # aiohttp resumes its parser in this way
+            self._parse(data)
+        self._held += data
+        self._pass_on()
+
+    def _pass_on(self) -> None:
+        """Give aiohttp the held bytes of the current request. Stop reading if many others wait."""
+        if self.request is None and self._body is not None and self._body.is_eof():
+            self._framing, self._body = RequestFraming(), None
+        try:
+            size = self._framing.consume(self._held)
+        except FramingError:
+            self._abort()
+            return
+        if size:
+            data, self._held = self._held[:size], self._held[size:]
+            self._resume()  # first, because aiohttp may pause for the body
+            self._parse(data)
+        if len(self._held) > HEAD_BYTES_MAX:
+            self._holding_paused = True
+            self._pause()
 
     def _parse(self, data: bytes) -> None:
-        waiting, is_head = len(self._messages), self._last_body.is_eof()
         super().data_received(data)
-        if len(self._messages) > waiting:
-            self._last_body, self._head_bytes = self._messages[-1][1], 0
-        elif is_head:
-            self._head_bytes += len(data)
-        self.limit_backlog()
+        if self._body is not None and self._messages:
+            self._abort()  # aiohttp queues the error of a malformed body, and lets its reader wait
 
-    def limit_backlog(self) -> None:
-        """End the connection if it holds too much input that no handler has counted yet.
+    def _abort(self) -> None:
+        self._held = b""
+        if self.transport is not None:
+            self.transport.abort()
 
-        aiohttp reads and decompresses 32 requests ahead. Its flow control limits the body of the
-        next request.
+    def resume_reading(self, resume_parser: bool = True) -> None:
+        """Read on, unless too much is held back (called by aiohttp when a body is read)."""
+        super().resume_reading(resume_parser)
+        if self._holding_paused:
+            self._pause()
+
+    def begin(self, request: web.BaseRequest) -> None:
+        """Receive the body of `request`, whose handler starts. Call `release` when it ends.
+
+        Raises `ConnectionResetError` if the body can no longer arrive.
         """
-        heads = [_header_bytes(head) for head, _ in self._messages]
-        bodies = [body.total_bytes for _, body in self._messages]
-        is_too_large = max([self._head_bytes, *heads]) > REQUEST_HEAD_BYTES_MAX
-        if is_too_large or sum(heads[1:] + bodies[1:]) > PIPELINED_BYTES_MAX:
-            while len(self._messages) > 1:  # aiohttp may have been woken for the first
-                self._messages.pop()
-            if self.transport is not None:
-                self.transport.abort()
+        self.asked, self.request, self._body = True, request, request.content
+        if request.body_exists:
+            if self.transport is None:
+                raise ConnectionResetError("connection lost")
+            self._framing.expect_body(request.content_length)
+            self._pass_on()
 
     def switch_to_raw(self, source: RawInput) -> None:
         """Make this connection a raw stream: pass all further input to `source`, not to aiohttp.
 
         `source` first gets the bytes that the client has already sent after its upgrade request.
         """
-        held, self._held = self._held, None
+        held, self._held = self._held, b""
         self.raw = source
         if self.on_raw is not None:
             self.on_raw()
@@ -145,17 +145,13 @@ class Handler(web.RequestHandler):
             source.feed_eof()
 
     def release(self) -> None:
-        """Go on after a request was handled.
+        """Continue with the next request, because the current one was handled.
 
-        aiohttp gets what came after an upgrade request, if the engine refused it. If the client
-        has sent its last request, the connection ends with the response.
+        If the client has sent its last request, the connection ends with the response.
         """
-        held, self._held = self._held, None
-        if held is not None and self.raw is None and self.transport is not None:
-            self._resume()
-            if held:
-                self._parse(held)
-        if self._half_closed is not None and not self._messages:
+        self.request = None
+        self._pass_on()
+        if self._half_closed is not None and not self._messages and not self._held:
             self.close()
 
     def _pause(self) -> None:
@@ -199,23 +195,6 @@ class Handler(web.RequestHandler):
         callbacks, self.lost_callbacks = self.lost_callbacks, []
         for callback in callbacks:
             callback()
-
-
-def _header_bytes(head: object) -> int:
-    headers = getattr(head, "raw_headers", ())  # a malformed request has none
-    return sum(len(name) + len(value) for name, value in headers)
-
-
-def _upgrade_end(data: bytes) -> int | None:
-    """Return the length of the first request in `data`, with its body, if it asks for an upgrade.
-
-    None if it does not, or if its headers are not complete.
-    """
-    found = _UPGRADE_HEAD.match(data)
-    if found is None or _UPGRADE.search(found[0]) is None:
-        return None
-    length = _LENGTH.search(found[0])
-    return found.end() + (int(length[1]) if length else 0)
 
 
 class RawInput:

@@ -33,7 +33,10 @@ class RawServer(web.Server):
         """`settings`: further arguments of `aiohttp.web.Server`."""
         # aiohttp stops reading a body when twice this size is unread.
         settings.setdefault("read_bufsize", SMALL_BODY_BYTES // 2)
-        super().__init__(partial(_respond, handle), access_log=None, **settings)
+        # A compressed body is passed to the engine as it is, so it cannot grow in memory.
+        super().__init__(
+            partial(_respond, handle), access_log=None, auto_decompress=False, **settings
+        )
 
     @classmethod
     async def of(cls, application: web.Application) -> Self:
@@ -81,25 +84,19 @@ def add_versioned_route(
 async def _respond(handle: RequestHandler, request: web.BaseRequest) -> web.StreamResponse:
     connection = request.protocol
     assert isinstance(connection, Handler)
-    connection.asked, connection.request = True, request
-    connection.limit_backlog()  # for requests that were parsed after a refused upgrade
     try:
-        if "Upgrade" in request.headers and "Transfer-Encoding" in request.headers:
-            # What follows the head of an upgrade is held back, so this body would never arrive.
-            text = "a request for an upgrade cannot have a chunked body: send Content-Length\n"
-            response: web.StreamResponse = web.Response(status=400, text=text)
-            response.force_close()
-        else:
-            response = await handle(request)
+        connection.begin(request)
+        response = await handle(request)
     except ConnectionError:
         if request.transport is not None and not request.transport.is_closing():
             raise
         return web.Response(status=400)  # the client has gone: aiohttp would log a traceback
     finally:
-        connection.request = None
         connection.release()
     if request.content.total_bytes > SMALL_BODY_BYTES and not response.prepared:
         response.force_close()
+    if "Upgrade" in request.headers and not request.content.is_eof():
+        response.force_close()  # at the end of this body, aiohttp may stop parsing HTTP
     if isinstance(response, web.Response) and (size := response.content_length):
         await _write_in_time(request, response, WRITE_TIMEOUT_SECONDS * (1 + (size >> 20)))
         if size > SMALL_BODY_BYTES:

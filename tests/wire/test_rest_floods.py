@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -127,21 +126,6 @@ async def test_unread_responses_of_a_user_are_limited(leader: SlowLeader) -> Non
     unread.writer.transport.abort()
     await leader.wait_pending(0)
     assert await status_of(await leader.send("GET /configs/c0")) == 200
-
-
-@pytest.mark.parametrize(("size", "responses"), [(100, 4), (100_000, 0)])
-async def test_pipelined_requests_are_limited(
-    leader: SlowLeader, size: int, responses: int
-) -> None:
-    leader.held = "" if responses else "ListTasks"
-    connection, body = await leader.send("GET /tasks"), gzip.compress(bytes(size))
-    head = b"GET /tasks HTTP/1.1\r\nHost: api\r\nContent-Encoding: gzip\r\nContent-Length: %d\r\n"
-    for end in (b"\r\n", b"\r\n", b"Connection: close\r\n\r\n"):
-        connection.writer.write(head % len(body) + end + body)
-    for _ in range(responses):
-        await connection.reader.readuntil(b"200 OK")
-    await connection.ended()
-    leader.gate.set()
 
 
 def head_with(kilobytes: int) -> bytes:

@@ -289,15 +289,13 @@ async def test_a_raw_stream_goes_both_ways_and_ends_by_halves(tmp_path: Path) ->
         assert await read_all(reader) == b"<end of input>"
 
 
-@pytest.mark.parametrize("path", [b"/exec/abc/start", b"/services/create"])
-async def test_an_upgrade_with_a_chunked_body_is_refused(
-    tmp_path: Path, path: bytes, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_an_upgrade_may_have_a_chunked_body(tmp_path: Path) -> None:
     async with beside(tmp_path, echo_upper) as rest, client(rest) as (reader, writer):
-        head = b"POST %s HTTP/1.1\r\nHost: d\r\nTransfer-Encoding: chunked\r\n" % path
-        writer.write(head + UPGRADE + b"\r\n2\r\n{}\r\n0\r\n\r\n")
-        assert (await read_all(reader)).startswith(b"HTTP/1.1 400")
-    assert not any(record.exc_info for record in caplog.records)
+        head = b"POST /exec/abc/start HTTP/1.1\r\nHost: d\r\nTransfer-Encoding: chunked\r\n"
+        writer.write(head + UPGRADE + b'\r\n1b\r\n{"Detach":false,"Tty":true}\r\n0\r\n\r\nearly')
+        await read_head(reader)
+        writer.write_eof()
+        assert await read_all(reader) == b"EARLY<end of input>"
 
 
 async def test_a_stop_on_a_busy_machine_logs_no_traceback(
