@@ -1064,6 +1064,34 @@ async def test_deployer_cannot_use_up_the_ingress_subnet(swarm: Swarm) -> None:
     ).status == 200
 
 
+@pytest.mark.parametrize(
+    ("count", "task_state", "node_state", "is_refused"),
+    [
+        (11, "RUNNING", "READY", True),
+        (10, "RUNNING", "READY", False),
+        (11, "SHUTDOWN", "READY", False),
+        (11, "RUNNING", "DOWN", False),
+    ],
+)
+async def test_stopping_tasks_are_limited_even_if_their_service_is_gone(
+    swarm: Swarm, count: int, task_state: Any, node_state: Any, is_refused: bool
+) -> None:
+    deployer = await swarm.deployer("limit:tasks=10")
+    swarm.harness.add(api.Node(id="slow", status={"state": node_state}))
+    removed = api.Service(id="removed", spec=swarm.stored("a_web").spec)
+    for task in tasks_on(removed, ["slow"] * count):
+        task.desired_state, task.status.state = api.TaskState.REMOVE, task_state
+        swarm.harness.add(task)
+    created = await swarm.create(deployer, "service", scaled("a_new", 9))
+    updated = await swarm.update(deployer, service("a_web", **inside(Env=["A=new"])))
+    if is_refused:
+        check_refused(created, "limit:tasks=11")
+        check_refused(updated, "limit:tasks=11")
+    else:
+        assert (created.status, updated.status) == (201, 200)
+    assert (await deployer.call("DELETE", "/services/a_web")).status == 200
+
+
 async def test_tasks_that_a_paused_update_has_left_count_against_the_limit(swarm: Swarm) -> None:
     deployer, shared = await swarm.deployer("network:proxy"), attached("proxy")
     assert (await swarm.create(deployer, "service", scaled("a_1", 60, **shared))).status == 201

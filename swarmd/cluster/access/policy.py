@@ -254,6 +254,18 @@ class _Checker:
             if total > (limit := limit_of(name, self._principal.grants)):
                 reason = f"the user's stacks would have {total} {name}, and its limit is {limit}"
                 yield Need(f"limit:{name}={total}", reason)
+        if isinstance(spec, api.ServiceSpec) and spec != stored:
+            yield from self._limits_of_stopping()
+
+    def _limits_of_stopping(self) -> Iterator[Need]:
+        """Check stopping tasks separately, so that a stack at its limit can still be replaced."""
+        for name, total in quota.usage_of_stopping(self._view, self._principal.stacks).items():
+            if total > (limit := limit_of(name, self._principal.grants)):
+                reason = (
+                    f"the user's stopping tasks still count as {total} {name}, and its limit is "
+                    f"{limit}: wait until they have stopped"
+                )
+                yield Need(f"limit:{name}={total}", reason)
 
     def _volume_total(self, spec: api.ServiceSpec, stored: Spec | None) -> int:
         """Return how many volumes the stacks would have with `spec`; 0 if it adds none.

@@ -6,9 +6,9 @@ See docs/reference/roles.md#limits.
 from __future__ import annotations
 
 import re
-from collections import Counter
-from collections.abc import Collection
-from itertools import islice
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
+from itertools import filterfalse, islice
 from typing import Any
 
 from swarmd import api
@@ -73,17 +73,36 @@ def _task_count(spec: api.ServiceSpec, view: View) -> int:
     return max(1, tasks, *job_size(spec))
 
 
-def _usage_of_tasks(service: api.Service, view: View) -> Counter[str]:
-    """Return what a service's live tasks take. After a paused update, they have older specs."""
+def _usage_of_tasks(tasks: Iterable[api.Task], view: View) -> Counter[str]:
+    """Return what `tasks` take. Each version of a service's spec is examined only once."""
+    alike = defaultdict(list)
+    for task in tasks:
+        alike[task.service_id, task.spec_version.index, len(task.networks)].append(task)
     total: Counter[str] = Counter()
-    stack = stack_of(service.spec.annotations)
-    for task in view.by(api.Task, "service", service.id):
-        if is_wanted(task) and not has_ended(task):
-            ids = {use.target for use in task.spec.networks}
-            ids.update(use.network.id for use in task.networks)  # with the ingress network
-            shared = sum(_is_shared(view.get(api.Network, id), stack) for id in ids)
-            total.update(tasks=1, addresses=shared, bytes=_file_bytes(task.spec, view))
+    for group in alike.values():
+        task, count = group[0], len(group)
+        stack = stack_of(task.service_annotations)
+        ids = {use.target for use in task.spec.networks}
+        ids.update(use.network.id for use in task.networks)  # with the ingress network
+        shared = sum(_is_shared(view.get(api.Network, id), stack) for id in ids)
+        size = _file_bytes(task.spec, view)
+        total.update(tasks=count, addresses=count * shared, bytes=count * size)
     return total
+
+
+def usage_of_stopping(view: View, stacks: Collection[str]) -> Counter[str]:
+    """Return what the stopping tasks of `stacks` take, including those of removed services.
+
+    Tasks on a node that is down do not count, because that node cannot report their end.
+    """
+    tasks = (
+        task
+        for stack in stacks
+        for task in view.by(api.Task, "stopping", stack)
+        if (node := view.get(api.Node, task.node_id)) is not None
+        and node.status.state != api.NodeStatus.State.DOWN
+    )
+    return _usage_of_tasks(tasks, view)
 
 
 def _is_shared(network: api.Network | None, stack: str) -> bool:
@@ -110,7 +129,9 @@ def usage_beside(spec: Any, view: View, stacks: Collection[str]) -> Counter[str]
         if stack_of(annotations) in stacks and not is_replaced:
             taken = usage(stored.spec, view, {})
             if isinstance(stored, api.Service):
-                taken |= _usage_of_tasks(stored, view)
+                # After a paused update, live tasks have older specs.
+                wanted = filter(is_wanted, view.by(api.Task, "service", stored.id))
+                taken |= _usage_of_tasks(filterfalse(has_ended, wanted), view)
                 if stored.update_status.state == api.UpdateStatus.UpdateState.UPDATING:
                     taken |= usage(stored.previous_spec, view, {})  # it may be rolled back
             total += taken

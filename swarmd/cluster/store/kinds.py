@@ -13,6 +13,8 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import InvariantViolation
+from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.cluster.model.states import has_ended, is_wanted
 
 Object: TypeAlias = (
     api.Node
@@ -88,6 +90,13 @@ def _waiting(task: api.Task) -> Keys:
     return (number(state),) if state < api.TaskState.ASSIGNED else ()
 
 
+def _stopping(task: api.Task) -> Keys:
+    """Return the stack of a task that was told to stop and has not ended; "" if it is in none."""
+    if is_wanted(task) or has_ended(task):
+        return ()
+    return (task.service_annotations.labels.get(NAMESPACE_LABEL, ""),)
+
+
 _NODE: Mapping[str, Indexer] = {
     "role": lambda node: (number(node.role),),
     "attachment": lambda node: _attached(node.attachments),
@@ -102,6 +111,7 @@ _TASK: Mapping[str, Indexer] = {
     "node": lambda task: (task.node_id,),
     "slot": lambda task: (slot_key(task.service_id, task.slot),),
     "waiting": _waiting,
+    "stopping": _stopping,
     "network": lambda task: _targets(task.spec.networks),
     "attachment": lambda task: _attached(task.networks),
 }
