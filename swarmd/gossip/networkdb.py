@@ -198,6 +198,8 @@ class NetworkDB:
     def add_node(self, now: float, name: str) -> None:
         """Note that a node has joined the cluster, or has come back."""
         self._unconfirmed.discard(name)
+        for network in self._shared_with(name):  # its restored entries now have a known owner
+            self._tables.mark_changed(network)
         self.attachments.add_node(name)
         self._sync_with(name, now + limits.SYNC_DELAY_SECONDS)
 

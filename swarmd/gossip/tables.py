@@ -60,6 +60,10 @@ class Tables:
         changed, self._changed = self._changed, set()
         return changed
 
+    def mark_changed(self, network: str) -> None:
+        """Include a network in the next result of `take_changed`."""
+        self._changed.add(network)
+
     def put(self, network: str, key: EntryKey, entry: TableEntry) -> bool:
         """Store an entry in place of an older one. Returns False if it is old or over a limit."""
         known = self.of(network).get(key)

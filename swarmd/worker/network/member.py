@@ -137,11 +137,16 @@ class GossipMember:
                 await asyncio.sleep(_SYNC_POLL_SECONDS)
 
     def members(self, network_id: str = "") -> tuple[MemberStatus, ...]:
-        """Return the live members of the cluster, or of one network, this node included."""
+        """Return the live members of the cluster, or of one network, this node included.
+
+        A network's list leaves out the members that `records` has ignored.
+        """
         cluster = self.cluster
         if cluster is None:
             return ()
         others = cluster.networkdb.peers(network_id) if network_id else cluster.members.others()
+        if (verdict := self._verdicts.get(network_id)) is not None:
+            others = [member for member in others if member.name not in verdict.ignored_members]
         found: list[ClusterMember] = [cluster.members.own, *others]
         return tuple(MemberStatus(member.name, member.address.ip) for member in found)
 

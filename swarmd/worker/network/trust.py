@@ -9,17 +9,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from swarmd.cluster.model.networks import is_inside_name
-from swarmd.worker.network.protocol import AllocatedNetwork, NamedService, Network, NodeConfig
+from swarmd.worker.network.protocol import (
+    AllocatedNetwork,
+    AttachedNode,
+    NamedService,
+    Network,
+    NodeConfig,
+)
 from swarmd.worker.network.records import EndpointRecord, NetworkRecords, PeerRecord
 
 _SHORT_ID = re.compile(r"[0-9a-f]{12}")
 _TASK_SUFFIX = re.compile(r"\.([0-9]+|[0-9a-z]{25})\.[0-9a-z]{25}")
+
+_Claims = Mapping[AttachedNode, Sequence[PeerRecord]]
 
 
 class Allocation(Struct, frozen=True):
@@ -32,10 +40,11 @@ class Allocation(Struct, frozen=True):
 
 
 class Verdict(Struct, frozen=True):
-    """The accepted records, and the rejected names of standalone containers."""
+    """The accepted records, and the names of rejected standalone containers and members."""
 
     records: NetworkRecords
     ignored_names: tuple[str, ...] = ()
+    ignored_members: frozenset[str] = frozenset()
 
 
 def allocations(node: NodeConfig) -> dict[str, Allocation]:
@@ -61,7 +70,10 @@ def verify(
     Records under the gossip name `own_name` are this node's. `members` has the address of each
     member of the gossip by its name.
     """
-    peers = tuple(_peers(records.peers, allocation, own_name, members))
+    claims = _node_records(records.peers, allocation.allocated, members)
+    foreign = _foreign_members(records.peers, claims, members) - {own_name}
+    of_nodes = [peer for peer in records.peers if peer.owner not in foreign]
+    peers = tuple(_peers(of_nodes, allocation, own_name, claims))
     located = {(peer.owner, peer.ip) for peer in peers}
     versions: dict[str, list[NamedService]] = {}
     for service in (*allocation.services, *allocation.former_services):
@@ -91,14 +103,37 @@ def verify(
                         key=record.key,
                     )
                 )
-    return Verdict(NetworkRecords(peers, tuple(filter(None, endpoints))), tuple(sorted(ignored)))
+    accepted = NetworkRecords(peers, tuple(filter(None, endpoints)))
+    return Verdict(accepted, tuple(sorted(ignored)), foreign)
+
+
+def _foreign_members(
+    peers: Sequence[PeerRecord], claims: _Claims, members: Mapping[str, str]
+) -> frozenset[str]:
+    """Return the names of the members that own some of `peers`, but are no nodes of the network.
+
+    A member is a node if it has the address that the managers know. A node that advertises another
+    address is recognized by its record in `claims`. After a restart, the owners of saved records
+    are checked when they are members again.
+    """
+    if not claims:
+        return frozenset()
+    hosts = {str(node.host) for node in claims}
+    owners = {peer.owner for peer in peers} & members.keys()
+    for node, claimed in claims.items():
+        if all(members.get(peer.owner) != str(node.host) for peer in claimed):
+            owners -= {peer.owner for peer in claimed}
+    return frozenset(name for name in owners if members[name] not in hosts)
 
 
 def _peers(
-    peers: Sequence[PeerRecord], allocation: Allocation, own_name: str, members: Mapping[str, str]
+    peers: Sequence[PeerRecord], allocation: Allocation, own_name: str, claims: _Claims
 ) -> Iterator[PeerRecord]:
     """Yield the records that lead to a node of the network, and claim no other's address."""
-    hosts_by_address = _node_hosts(peers, allocation.allocated, members)
+    hosts_by_address = {
+        node.address: {peer.host for peer in claimed} | ({node.host} if node.host else set())
+        for node, claimed in claims.items()
+    }
     hosts = {host for found in hosts_by_address.values() for host in found}
     virtual_ips = {service.virtual_ip for service in allocation.services}
     for peer in peers:
@@ -110,10 +145,10 @@ def _peers(
             yield peer
 
 
-def _node_hosts(
+def _node_records(
     peers: Sequence[PeerRecord], allocated: AllocatedNetwork, members: Mapping[str, str]
-) -> dict[IPv4Address, set[IPv4Address | IPv6Address]]:
-    """Return the VXLAN endpoints of each node, by the node's own address in the network.
+) -> _Claims:
+    """Return the records for each node's own address in the network, with its VXLAN endpoint.
 
     The managers know only where a node's session comes from. With a separate data path address, or
     behind NAT, the endpoint is that of the record for the node's own address. If there are several,
@@ -123,16 +158,15 @@ def _node_hosts(
     for peer in peers:
         if peer.ip in claims:
             claims[peer.ip].append(peer)
-    hosts = {}
+    best = {}
     for node in allocated.nodes:
         claimed, seen_at = claims[node.address], str(node.host)
-        best = (
+        best[node] = (
             [peer for peer in claimed if peer.host == node.host]
             or [peer for peer in claimed if members.get(peer.owner) == seen_at]
             or claimed
         )
-        hosts[node.address] = {peer.host for peer in best} | ({node.host} if node.host else set())
-    return hosts
+    return best
 
 
 def _task(

@@ -148,6 +148,27 @@ def test_addresses_lead_only_to_the_nodes_of_the_network(
     assert list(found.records.peers) == peers[:believed]
 
 
+@pytest.mark.parametrize(
+    ("address", "node_record_owners", "nodes", "believed"),
+    [
+        pytest.param(HOST, "", ALLOCATED.nodes, True, id="a node before its own record"),
+        pytest.param(OTHER_HOST, "a", ALLOCATED.nodes, True, id="another advertised address"),
+        pytest.param(OTHER_HOST, "", (), True, id="no list of nodes"),
+        pytest.param(OTHER_HOST, "", ALLOCATED.nodes, False, id="no node"),
+        pytest.param(OTHER_HOST, "ab", ALLOCATED.nodes, False, id="a copy of a node's record"),
+    ],
+)
+def test_a_member_that_is_no_node_is_ignored_even_if_its_records_fit(
+    address: IPv4Address, node_record_owners: str, nodes: tuple[AttachedNode, ...], believed: bool
+) -> None:
+    peers = (peer(TASK_IP), *(peer(NODE_IP, owner=owner) for owner in node_record_owners))
+    allocation = replace(ALLOCATION, allocated=replace(ALLOCATED, nodes=nodes))
+    members = {"a": str(address), "b": str(HOST)}
+    found = verify(NetworkRecords(peers, (TASK,)), allocation, "own", members)
+    assert (TASK in found.records.endpoints, peers[0] in found.records.peers) == (believed,) * 2
+    assert found.ignored_members == (set() if believed else {"a"})
+
+
 def test_very_many_aliases_do_not_cost_a_container_its_record() -> None:
     aliases = tuple(f"{number:063}" for number in range(5000))
     crowded = task("web.1", replace(at(BACK, "10.0.1.10"), aliases=aliases), task_aliases=aliases)
