@@ -36,6 +36,7 @@ from tests.harness.lab.daemons import Daemon, daemon_place, free_port
 from tests.harness.lab.rest import ApiError
 
 USERS, REQUESTS_AT_ONCE = 20, 200  # at each of the two managers
+RESPONSE_TIMEOUT_SECONDS = 60.0
 TASKS, SERVICES = 3000, 100
 LABELS = {"com.docker.stack.namespace": "shop"}
 
@@ -81,7 +82,11 @@ REQUESTS: dict[str, tuple[str, str, Any, int]] = {
 
 
 async def flood_with_requests(name: str, url: str, users: Sequence[User], seconds: float) -> int:
-    """Keep `REQUESTS_AT_ONCE` requests open for `seconds`. Returns how many were answered."""
+    """Keep `REQUESTS_AT_ONCE` requests open. Returns how many got the expected response.
+
+    The requests take turns at each of their steps, so the first may end late. The flood lasts until
+    then, but at most `RESPONSE_TIMEOUT_SECONDS`, and continues for `seconds` after that response.
+    """
     method, path, body, expected = REQUESTS[name]
     statuses, contexts = Counter[int](), []
     for user in users:
@@ -93,6 +98,8 @@ async def flood_with_requests(name: str, url: str, users: Sequence[User], second
             with contextlib.suppress(aiohttp.ClientError):
                 async with session.request(method, url + path, json=body, ssl=context) as response:
                     await response.read()
+                    if not statuses and not end.expired():
+                        end.reschedule(asyncio.get_running_loop().time() + seconds)
                     statuses[response.status] += 1
 
     async def connect(context: ssl.SSLContext) -> None:
@@ -103,7 +110,10 @@ async def flood_with_requests(name: str, url: str, users: Sequence[User], second
         # The handshakes come first, or they would take most of `seconds`.
         await asyncio.gather(*map(connect, contexts * (REQUESTS_AT_ONCE // len(contexts))))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds), asyncio.TaskGroup() as group:
+            async with (
+                asyncio.timeout(RESPONSE_TIMEOUT_SECONDS) as end,
+                asyncio.TaskGroup() as group,
+            ):
                 for number in range(REQUESTS_AT_ONCE):
                     group.create_task(again_and_again(contexts[number % len(contexts)]))
     if statuses.keys() - {expected}:
