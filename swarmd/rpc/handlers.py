@@ -164,11 +164,11 @@ class Handlers:
         async def requests(kind: type[Message]) -> AsyncGenerator[Any, None]:
             size = 0
             while True:
-                await account.wait_for_room(size)  # the next message is probably like the last
+                await account.wait_for_capacity(size)  # the next message is probably like the last
                 if (raw := await call.read()) is None:
                     return
                 with account.holding(size := len(raw)):
-                    await account.wait_for_room(size)
+                    await account.wait_for_capacity(size)
                 with account.holding_request(STREAMED_REQUEST_COPIES * size):
                     await self._wait_to_decode(raw)
                     message, raw = _decode(kind, peer, raw), None

@@ -89,7 +89,7 @@ class Account:
             self._request_bytes -= amount
             self._released.set()
 
-    async def wait_for_room(self, size: int) -> None:
+    async def wait_for_capacity(self, size: int) -> None:
         """Delay a message of `size` bytes while held requests use a sixth of the limit.
 
         A client that reads logs slowly then slows down the worker's streams, instead of pushing the
