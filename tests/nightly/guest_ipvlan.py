@@ -16,6 +16,8 @@ def test_a_task_answers_in_the_lan_and_knows_its_service() -> None:
         docker("network", "create", "--driver=ipvlan", "--scope=swarm", "--config-from=here", "lan")
         lab.service("site", "--network=lan", "--hostname=site")
         lab.wait_running("site", timeout=300)
-        outside, fetch = lab.lan.host("outside"), ["busybox", "wget", "-qO-", f"{lan}.224"]
+        address = f"{lan}.225"  # the engine reserves the range's first address for a gateway
+        assert f"inet {address}/24" in lab.inside("m", "site", "ip address").stdout
+        outside, fetch = lab.lan.host("outside"), ["busybox", "wget", "-qO-", address]
         wait_until("the task answers", lambda: outside.run(fetch, check=False).stdout == "site\n")
         assert lab.inside("m", "site", "wget -qO- tasks.site").stdout == "site\n"

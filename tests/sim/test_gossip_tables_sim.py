@@ -133,6 +133,20 @@ def test_a_quick_restart_loses_no_entry_at_any_moment() -> None:
         swarm.sim.run(0.1)
 
 
+def test_restored_entries_are_reported_again_when_their_owner_is_a_member() -> None:
+    swarm = Swarm(2, 2)
+    for number, node in enumerate(swarm.nodes):
+        swarm.publish(node, front={"a": bytes([number])})
+    swarm.sim.run(10)
+    node = swarm.nodes[1]
+    saved = node.cluster.save(swarm.sim.now)
+    swarm.sim.kill(node)
+    swarm.start(node, saved)
+    node.cluster.networkdb.take_changed()
+    swarm.sim.run(10)
+    assert node.cluster.networkdb.take_changed() == {"front"}
+
+
 def test_restored_entries_of_a_dead_owner_go_and_reach_nobody() -> None:
     swarm = Swarm(3, 4)
     first, _, dead, restarted = swarm.nodes

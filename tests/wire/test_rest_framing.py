@@ -116,6 +116,7 @@ async def test_oversized_or_malformed_request_is_not_served(
 ) -> None:
     await client.send(data, read_bytes)
     await eventually(client.is_closing)
+    await client.server.shut_down()  # waits for a handler that is about to start
     assert client.bodies == []
 
 
