@@ -34,7 +34,7 @@ _time_of = itemgetter(0, 1)
 
 
 class LineJoiner:
-    """Joins the pieces in which stock nodes send a long line. It gets the time of the first.
+    """Joins the pieces of a long line from a Docker Engine. The line gets the first timestamp.
 
     Nothing marks a piece, but it has the full size and no line end.
     """

@@ -94,7 +94,7 @@ def _options(call: RestCall, streams: Sequence[api.LogStream]) -> api.LogSubscri
 
 
 def _out_of_range(seconds: int, nanos: int) -> str:
-    """Return a stock engine's error text for a time outside the years 1 to 9999."""
+    """Return Docker Engine's error text for a time outside the years 1 to 9999."""
     where = "before 0001-01-01" if seconds < 0 else "after 10000-01-01"
     shown = f"&types.Timestamp{{Seconds: {seconds},\nNanos: {nanos},\n}}"
     return f"could not parse timestamp to proto: timestamp: {shown} {where}"
