@@ -94,6 +94,9 @@ def engine(tmp_path: Path) -> Iterator[Engine]:
                 made.socket: "/run/docker.sock",
             }
             boot = [
+                # In a container with cgroup v1, systemd can miss the exit of a unit's last process,
+                # and then restarts the unit only after its stop timeout.
+                *("env", "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1"),
                 *(
                     "systemd-nspawn",
                     "--directory",
