@@ -85,14 +85,16 @@ class Handler(web.RequestHandler):
 
     def _pass_on(self) -> None:
         """Give aiohttp the held bytes of the current request. Stop reading if many others wait."""
-        if self.request is None and self._body is not None and self._body.is_eof():
-            self._framing, self._body = RequestFraming(), None
-        try:
-            size = self._framing.consume(self._held)
-        except FramingError:
-            self._abort()
-            return
-        if size:
+        while True:
+            if self.request is None and self._body is not None and self._body.is_eof():
+                self._framing, self._body = RequestFraming(), None
+            try:
+                size = self._framing.consume(self._held)
+            except FramingError:
+                self._abort()
+                return
+            if not size:
+                break
             data, self._held = self._held[:size], self._held[size:]
             self._resume()  # first, because aiohttp may pause for the body
             self._parse(data)

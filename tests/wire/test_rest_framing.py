@@ -138,6 +138,13 @@ async def test_request_follows_an_unread_body(client: Client, size: int) -> None
     await eventually(lambda: client.bodies == [b"next"])
 
 
+async def test_request_arrives_with_the_end_of_an_unread_chunked_body(client: Client) -> None:
+    await client.send(CHUNKED.replace(b" / ", b" /unread "))
+    await eventually(lambda: client.received.endswith(b"\r\n0\r\n\r\n"))
+    await client.send(b"0\r\n\r\n" + post(b"next"))
+    await eventually(lambda: client.bodies == [b"next"])
+
+
 async def test_upgrade_that_is_refused_before_its_body_ends_the_connection(client: Client) -> None:
     await client.send(post(bytes(600_000), UPGRADE % b"websocket", b"/unread"))
     await eventually(client.is_closing)
