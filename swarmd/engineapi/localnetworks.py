@@ -53,11 +53,8 @@ class Attacher(Protocol):
         """Connect a container to a network. False if that is not the swarm's."""
         ...
 
-    async def disconnect(self, network: str, container: str, *, force: bool) -> bool:
-        """Disconnect a container from a network. False if it is in no such network of the swarm.
-
-        Without `force`, raises `HTTPError` (409) if it would lose its ports or its DNS server.
-        """
+    async def disconnect(self, network: str, container: str) -> bool:
+        """Disconnect a container from a network. False if it is in no such network of the swarm."""
         ...
 
     async def settle(self) -> None:

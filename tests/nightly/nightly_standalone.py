@@ -45,26 +45,32 @@ def test_ps_finds_published_and_exposed_ports(lab: Lab) -> None:
     wait_until("they have no ports", lambda: not listed("--all", "--filter=expose=82/udp"))
 
 
-def test_a_container_loses_its_ports_and_dns_only_by_force(lab: Lab) -> None:
-    docker = lab.manager.docker
+def test_a_container_is_reported_while_it_has_no_overlay_network(lab: Lab) -> None:
+    docker, problem = lab.manager.docker, "it lacks its DNS server and its published ports"
 
-    def is_refused(*command: str) -> bool:
-        error = docker(*command, "leaver", check=False).stderr
-        return "would lose its DNS server and its published ports" in error
+    def is_reported() -> bool:
+        return problem in docker("info", "--format={{json .}}").stdout
 
     docker("create", "--name=leaver", "--network=back", "--publish=8003:80", *SERVER)
     docker("network", "disconnect", "back", "leaver")
     docker("network", "connect", "own", "leaver")
-    assert is_refused("start")
+    assert problem in docker("start", "leaver", check=False).stderr
     docker("network", "connect", "back", "leaver")
     docker("start", "leaver")
-    assert is_refused("network", "disconnect", "back")
-    docker("network", "disconnect", "own", "leaver")
+    fetch = ("exec", "leaver", "timeout", "3", "wget", "-qO-", f"{lab.manager.ip}:8003")
+    for networks in (["back"], ["own", "back"]):
+        for network in networks:
+            docker("network", "disconnect", network, "leaver")
+        wait_until("it is reported", is_reported)
+        for network in networks:
+            docker("network", "connect", "--alias=new", network, "leaver")
+        wait_until("the warning is gone", lambda: not is_reported())
+        wait_until("its port responds", lambda: docker(*fetch, check=False).stdout)
+    docker("stop", "leaver")
     docker("network", "disconnect", "back", "leaver")
-    assert is_refused("network", "connect", "own")
-    docker("network", "connect", "back", "leaver")
-    docker("network", "connect", "own", "leaver")
-    docker("network", "disconnect", "--force", "back", "leaver")
+    wait_until("it is reported", is_reported)
+    docker("rm", "leaver")
+    wait_until("the warning is gone", lambda: not is_reported())
 
 
 def test_an_alias_in_a_listed_domain_resolves_on_other_nodes(lab: Lab) -> None:

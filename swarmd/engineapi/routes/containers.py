@@ -167,7 +167,7 @@ async def connect(
         if call.path.endswith("/connect"):
             done = await attacher.connect(call.ident, container, settings)
         else:
-            done = await attacher.disconnect(call.ident, container, force=bool(body.get("Force")))
+            done = await attacher.disconnect(call.ident, container)
         if done:
             return call.replies.empty()
     return await relay(call.request, engine, await call.body())

@@ -88,6 +88,8 @@ class ContainerAttacher:
         self._changed = asyncio.Event()
         self._restarted: set[str] = set()
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self.warnings: dict[str, str] = {}
+        """What containers have lost with their last overlay network, by their keys."""
 
     @property
     def active(self) -> bool:
@@ -108,6 +110,7 @@ class ContainerAttacher:
             self._call_manager = None
             self._tasks.clear()
             self._released.clear()
+            self.warnings.clear()
 
     # For the executor
 
@@ -131,7 +134,7 @@ class ContainerAttacher:
 
     def on_event(self, event: Json) -> None:
         """Note an event of any container or network."""
-        if self._tasks and event.get("Action") in _ACTIONS:
+        if (self._tasks or self.warnings) and event.get("Action") in _ACTIONS:
             actor = event.get("Actor") or {}
             attributes = actor.get("Attributes") or {}
             id = attributes.get("container") if event.get("Type") == "network" else None
@@ -201,8 +204,9 @@ class ContainerAttacher:
     async def start(self, container: str, start: Callable[[], Awaitable[object]]) -> bool:
         """Call `start` once a container has its addresses. False if it is in no swarm network."""
         info = await self._inspect(container)
-        if info and standalone.has_left_all_copies(info) and not _has_run(info):
-            _require_overlay(info, _networks(info))
+        is_new = info and not _has_run(info) and info["NetworkSettings"].get("Networks")
+        if info and is_new and (problem := standalone.overlay_problem(info)):
+            raise HTTPError(HTTPStatus.CONFLICT, problem)
         if info is None or not standalone.copies_of(info) or _is_task(info):
             return False
         key = standalone.key_of(info)
@@ -216,20 +220,12 @@ class ContainerAttacher:
         """Connect a container to a network. False if that is not the swarm's.
 
         For a container that does not run, this replaces its settings in that network. Raises
-        `HTTPError`: 404 for an unknown container, 409 if it runs and is already connected, or if
-        its ports or its DNS server would not work for lack of an overlay network.
+        `HTTPError`: 404 for an unknown container, 409 if it runs and is already connected.
         """
         local = await self._calls().get("/networks") or []
-        info = await self._inspect(container)
         if not standalone.swarm_targets(network, local):
-            if (
-                info
-                and standalone.has_left_all_copies(info)
-                and _has_run(info)
-                and not _networks(info)
-            ):
-                _require_overlay(info, {network} - {"none"})
             return False
+        info = await self._inspect(container)
         if info is None:
             raise not_found(f"No such container: {container}")
         key = standalone.key_of(info)
@@ -256,22 +252,19 @@ class ContainerAttacher:
                 await self._settle(key)
         return True
 
-    async def disconnect(self, network: str, container: str, *, force: bool) -> bool:
+    async def disconnect(self, network: str, container: str) -> bool:
         """Disconnect a container from a network. False if it is in no such network of the swarm.
 
-        Without `force`, raises `HTTPError` (409) if it would lose its ports or its DNS server.
+        Even its last overlay network is not refused: tools reconnect a container to change it.
         """
         info = await self._inspect(container)
         network_id = standalone.find_copy(info, network) if info else None
         if info is None or network_id is None:
             return False
-        copy, _ = standalone.copies_of(info)[network_id]
-        if not force and _has_run(info):
-            _require_overlay(
-                info, _networks(info) - {copy}, ". Use --force to disconnect it anyway"
-            )
-        async with self._changing(standalone.key_of(info)):
-            await self._copies.disconnect(info["Id"], copy)
+        key = standalone.key_of(info)
+        async with self._changing(key):
+            await self._copies.disconnect(info["Id"], standalone.copies_of(info)[network_id][0])
+            self._update_warning(key, await self._inspect(info["Id"]))
         return True
 
     async def settle(self) -> None:
@@ -290,7 +283,7 @@ class ContainerAttacher:
     # Parts
 
     def _keys(self) -> set[str]:
-        return {_key(task) for task in self._tasks.values()}
+        return {_key(task) for task in self._tasks.values()} | self.warnings.keys()
 
     def _of(self, key: str) -> list[api.Task]:
         return [task for task in self._tasks.values() if _key(task) == key]
@@ -462,6 +455,7 @@ class ContainerAttacher:
     async def _settle(self, key: str) -> Json | None:
         """Bring the service and the managers in line with a container. Returns its inspection."""
         info = await self._find(key)
+        self._update_warning(key, info)
         tasks = self._of(key)
         kept = [task for task in tasks if info and standalone.is_needed(task, info)]
         if config := standalone.container_config(key, kept, info, {}):
@@ -478,6 +472,15 @@ class ContainerAttacher:
             self._keys_by_id[info["Id"]] = key
         await self._redirect_dns(key, info)
         return info if kept else None
+
+    def _update_warning(self, key: str, info: Json | None) -> None:
+        former = self.warnings.pop(key, "")
+        if info is None or _is_task(info) or not _has_run(info):
+            return
+        if problem := standalone.overlay_problem(info):
+            self.warnings[key] = problem
+            if problem != former:
+                log.warning("%s", problem)
 
     async def _redirect_dns(self, key: str, info: Json | None) -> None:
         """Redirect a container's DNS queries to the resolver, unless they already go there."""
@@ -528,18 +531,9 @@ def _is_task(info: Json) -> bool:
     return bool(task_id) and str(info["Name"]).endswith(task_id)
 
 
-def _networks(info: Json) -> set[str]:
-    return set(info["NetworkSettings"].get("Networks") or ())
-
-
 def _has_run(info: Json) -> bool:
     """Tools rearrange a new container's networks in any order, so only its start checks them."""
     return bool(info["State"]["Status"] != "created")
-
-
-def _require_overlay(info: Json, networks: set[str], advice: str = "") -> None:
-    if problem := standalone.overlay_problem(info, networks):
-        raise HTTPError(HTTPStatus.CONFLICT, problem + advice)
 
 
 def _replaceable_copy(info: Json, network_id: str) -> str:

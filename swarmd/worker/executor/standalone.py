@@ -6,7 +6,7 @@ Nothing is stored but two labels of the container. `info` is always its inspecti
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
 
@@ -209,14 +209,15 @@ def configured_gateways(info: Json) -> list[IPv4Address]:
     return []
 
 
-def overlay_problem(info: Json, networks: Collection[str]) -> str:
-    """Return what a container would lose if it had just these networks of the engine; or "".
+def overlay_problem(info: Json) -> str:
+    """Return what a container lacks because it has left its last overlay network; or "".
 
     The network service has the ports and the DNS of a container that was created in an overlay
-    network, and the engine cannot take them over later. Without any network, a container has
-    neither on Docker Engine too.
+    network, and the engine cannot take them over later.
     """
-    if not networks or any(name.startswith(OVERLAY_COPY_PREFIX) for name in networks):
+    mode = str(info["HostConfig"].get("NetworkMode") or "")
+    has_overlay = any(copy.startswith(OVERLAY_COPY_PREFIX) for copy, _ in copies_of(info).values())
+    if has_overlay or not mode.startswith(OVERLAY_COPY_PREFIX):
         return ""
     lost = ["its DNS server"] if configured_gateways(info) else []
     if _requested(info).get("PortBindings") and not info["HostConfig"].get("PortBindings"):
@@ -224,16 +225,10 @@ def overlay_problem(info: Json, networks: Collection[str]) -> str:
     if not lost:
         return ""
     return (
-        f"{info['Name'][1:]} was created in an overlay network, and without one it would lose "
-        f"{' and '.join(lost)}: connect it to an overlay network first, or create it again "
+        f"{info['Name'][1:]} was created in an overlay network, and without one it lacks "
+        f"{' and '.join(lost)}: connect it to an overlay network, or create it again "
         "without one"
     )
-
-
-def has_left_all_copies(info: Json) -> bool:
-    """True if a container was created in an overlay network, and is in no swarm network now."""
-    mode = str(info["HostConfig"].get("NetworkMode") or "")
-    return mode.startswith(OVERLAY_COPY_PREFIX) and not copies_of(info)
 
 
 def swarm_targets(name: str, local: Sequence[Json]) -> list[str]:

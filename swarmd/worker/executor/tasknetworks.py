@@ -134,8 +134,8 @@ class TaskNetworks:
         return replace(seen, ports=port_status(self.endpoints.host_ports(task.id)))
 
     def warnings(self) -> list[str]:
-        """Return what an operator should know about the names of containers."""
-        return [self.dns.warning]
+        """Return what an operator should know about the names and ports of containers."""
+        return [self.dns.warning, *self.attachments.warnings.values()]
 
     async def drain(self, task: api.Task) -> None:
         """Take a task out of service, and return when its stop delay is over."""
