@@ -117,8 +117,10 @@ def test_short_names_resolve_at_once_with_the_option_ndots(lab: Lab, ndots: int)
 def test_a_task_that_loses_its_network_fails(lab: Lab) -> None:
     lab.service("cut", "--network=a", "--restart-condition=none")
     lab.wait_running("cut")
-    lab.manager.docker("network", "disconnect", "a", lab.container("m", "cut"))
-    lab.inside("m", "cut", "true")  # an event, so that the node need not wait for its next round
+    container = lab.container("m", "cut")
+    lab.manager.docker("network", "disconnect", "a", container)
+    # The signal causes an event, so that the node need not wait for its next round.
+    lab.manager.docker("kill", "--signal=CONT", container, check=False)
     assert "is not connected" in wait_until("it fails", lambda: lab.error_of("cut", "failed"), 90)
     lab.manager.docker("service", "rm", "cut")
 
