@@ -50,7 +50,7 @@ class Attacher(Protocol):
         ...
 
     async def connect(self, network: str, container: str, settings: Json) -> bool:
-        """Connect a container to a network. False if that is not the swarm's."""
+        """Connect a container to a network. False if the engine can do that alone."""
         ...
 
     async def disconnect(self, network: str, container: str) -> bool:

@@ -73,6 +73,20 @@ def test_a_container_is_reported_while_it_has_no_overlay_network(lab: Lab) -> No
     wait_until("the warning is gone", lambda: not is_reported())
 
 
+@pytest.mark.parametrize("target", ["own", "back"])
+def test_a_container_is_connected_after_it_has_left_its_first_network(
+    lab: Lab, target: str
+) -> None:
+    docker, first, name = lab.manager.docker, f"before-{target}", f"to-{target}"
+    docker("network", "create", "--driver=overlay", "--attachable", first)
+    docker("run", "-d", f"--name={name}", "--hostname=moved", f"--network={first}", *SERVER)
+    docker("network", "disconnect", first, name)
+    docker("network", "connect", "--alias=second", target, name)
+    fetched = docker("run", "--rm", f"--network={target}", "busybox", "wget", "-qO-", "second")
+    assert fetched.stdout.strip() == "moved"
+    docker("rm", "--force", name)
+
+
 def test_an_alias_in_a_listed_domain_resolves_on_other_nodes(lab: Lab) -> None:
     names = ("--hostname=db", "--network-alias=db.shop.test", "--network-alias=db.bank.test")
     started = lab.nodes["w"].docker("run", "-d", "--network=back", *names, *SERVER)

@@ -217,15 +217,20 @@ class ContainerAttacher:
         return True
 
     async def connect(self, network: str, container: str, settings: Json) -> bool:
-        """Connect a container to a network. False if that is not the swarm's.
+        """Connect a container to a network. False if the engine can do that alone.
 
         For a container that does not run, this replaces its settings in that network. Raises
         `HTTPError`: 404 for an unknown container, 409 if it runs and is already connected.
         """
         local = await self._calls().get("/networks") or []
-        if not standalone.swarm_targets(network, local):
-            return False
         info = await self._inspect(container)
+        if not standalone.swarm_targets(network, local):
+            first = info["HostConfig"].get("NetworkMode") or "" if info else ""
+            if info is None or not original_of(first) or first in {n["Name"] for n in local}:
+                return False
+            add = partial(self._copies.add, info["Id"], LocalEndpoint(network, settings=settings))
+            await self._copies.with_first_copy(info, add)
+            return True
         if info is None:
             raise not_found(f"No such container: {container}")
         key = standalone.key_of(info)

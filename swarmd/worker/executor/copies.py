@@ -11,6 +11,7 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from http import HTTPStatus
 
 from swarmd.cluster.model.networks import original_of
@@ -97,7 +98,7 @@ class NetworkCopies:
                 await self.disconnect(info["Id"], endpoint.name)
             elif endpoint.create is None and endpoint.name == info["HostConfig"].get("NetworkMode"):
                 continue  # Podman lists `bridge` and `host` under other names, or not at all
-            await self.add(info["Id"], endpoint)
+            await self.with_first_copy(info, partial(self.add, info["Id"], endpoint))
 
     async def add(self, container_id: str, endpoint: LocalEndpoint) -> None:
         """Connect a container to one more network, which exists."""
@@ -120,12 +121,9 @@ class NetworkCopies:
             while True:
                 await self.connect(info, endpoints)
                 try:
-                    await start()
+                    await self.with_first_copy(info, start)
                 except HTTPError as error:
                     late = asyncio.get_running_loop().time() > deadline
-                    if _lacks_first_copy(info, error):
-                        await self._start_with_placeholder(info, start)
-                        return
                     if overlays and not renewed and _is_stale(error):
                         renewed = await self._remove_stale(overlays, error)
                     elif overlays and not late and _is_address_taken(error):
@@ -136,15 +134,23 @@ class NetworkCopies:
                 else:
                     return
 
-    async def _start_with_placeholder(
-        self, info: Json, start: Callable[[], Awaitable[object]]
-    ) -> None:
-        """Start a container whose first network is gone: Engine 28 still looks for its name."""
+    async def with_first_copy(self, info: Json, call: Callable[[], Awaitable[object]]) -> None:
+        """Start or connect a container with `call`, even if its first network is a removed copy.
+
+        Engine 26 and 28 still look for that network's name, so they get a placeholder.
+        """
+        try:
+            await call()
+        except HTTPError as error:
+            if not _lacks_first_copy(info, error):
+                raise
+        else:
+            return
         name = info["HostConfig"]["NetworkMode"]
         async with self._lock:
             await self._calls().post("/networks/create", {"Name": name, "ConfigOnly": True})
             try:
-                await start()
+                await call()
             finally:
                 await self._calls().delete(f"/networks/{segment(name)}")
 
