@@ -19,6 +19,7 @@ from swarmd.worker.network import probes
 from swarmd.worker.network.changes import table_script
 from swarmd.worker.network.firewall import firewalld_advice
 from swarmd.worker.network.layout import Layout
+from swarmd.worker.network.listings import HostNetworking
 from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
 from swarmd.worker.network.objects import NftChain, NftTable
 from swarmd.worker.network.protocol import Finding
@@ -49,11 +50,11 @@ class EgressCheck:
         self._router = router
         self._running = asyncio.Lock()
 
-    async def run(
-        self, layout: Layout, addresses: Iterable[tuple[str, IPv4Interface]]
-    ) -> list[Finding]:
-        """Return what was found. `addresses` are the host's, each with its device."""
-        destination = _destination(address for _, address in addresses)
+    async def run(self, layout: Layout, host: HostNetworking) -> list[Finding]:
+        """Return what was found. The engine's bridges do not count as a way out of the `host`."""
+        destination = _destination(
+            address for device, address in host.addresses if device not in host.engine_bridges
+        )
         if destination is None:
             return [
                 Finding("warning", "this host has no route to other hosts, so containers have none")

@@ -246,7 +246,7 @@ class NetworkService:
         check = self._new_check(request)
         found = [Finding("fault", text) for text in self.status().problems]
         if self._kernel.uplink_address:
-            found += await self._egress.run(self._layout, self._kernel.facts.addresses)
+            found += await self._egress.run(self._layout, self._kernel.facts)
         return found + await check.run()
 
     def _new_check(self, request: CheckRequest) -> NetworkCheck:
