@@ -41,8 +41,8 @@ _SECONDS = metrics.histogram("rpc_unary_seconds", "Time to answer one unary call
 # up to 30 ms, and it can complete hundreds of them at the same moment.
 LARGE_MESSAGE_BYTES = 16 << 10
 # Calls of unauthenticated clients that a follower forwards at a time; further ones wait here. At
-# the leader they queue with Raft's messages.
-ANONYMOUS_FORWARDS_MAX = 32
+# the leader, Raft's messages and the heartbeats of the follower's nodes queue behind them.
+ANONYMOUS_FORWARDS_MAX = 8
 # For a worker's account: the memory of an item of metadata, and how often a message is held
 # (received, copied, decoded, encoded again, inside gRPC).
 METADATA_ITEM_BYTES = 512
