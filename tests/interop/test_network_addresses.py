@@ -50,8 +50,8 @@ def test_ipv6_network_of_a_docker_manager_is_not_run_without_its_addresses() -> 
     with Lab() as lab:
         lab.start_engines("m", "w")
         manager, worker = lab.stock("m", manager=True), lab.node("w")
-        options = ("--attachable", "--ipv6", "--subnet", "10.9.0.0/24", "--subnet", "fd09::/64")
-        manager.docker("network", "create", "--driver", "overlay", *options, "six")
+        # The network has no IPv6 subnet, because a manager of Engine 28 cannot allocate one.
+        manager.docker("network", "create", "--driver", "overlay", "--attachable", "--ipv6", "six")
         lab.service("app", "--network", "six", "--restart-condition", "none", on="w")
         error = wait_until("the task is rejected", lambda: lab.error_of("app", "rejected"), 90)
         assert "create it again without --ipv6" in error
