@@ -34,8 +34,13 @@ class Scene:
 
     def sign_in(self, name: str, *rights: str) -> Page:
         """Create a user, and open the page with the user's certificate."""
-        folder, address = self.manager.root / name, f"https://{self.manager.ip}:{PORT}"
+        folder = self.manager.root / name
         self.manager.ctl("user", "create", name, "--role", *rights, "--out", str(folder))
+        return self.open_as(name)
+
+    def open_as(self, name: str) -> Page:
+        """Open the page with the certificate of an existing user, on new connections."""
+        folder, address = self.manager.root / name, f"https://{self.manager.ip}:{PORT}"
         files = {"origin": address, "certPath": folder / "cert.pem", "keyPath": folder / "key.pem"}
         return self.browser.open(address, ignore_https_errors=True, client_certificates=[files])
 
@@ -188,8 +193,10 @@ def test_a_half_failed_release_needs_attention_and_is_rolled_back(
     deployer = scene.sign_in("bea", "deployer", "--stack", "blog")
     show(deployer, "services/stack/blog").get_by_role("button", name="Roll back to 1").click()
     expect(deployer.locator("#news")).to_contain_text("needs the role admin", timeout=SOON)
+    deployer.context.close()  # the update ends the user's connections, which a reload could reuse
     scene.manager.ctl("user", "update", "bea", "--stack-rm=blog", "--stack-add=shop")
-    deployer.reload()
+    deployer = scene.open_as("bea")
+    show(deployer, "services/stack/blog")
     expect(deployer.locator("main")).to_contain_text("Revision 2failed", timeout=SOON)
     expect(deployer.locator("main button")).to_have_count(0)
     deployer.context.close()

@@ -39,10 +39,9 @@ class Intruder:
     def __init__(self, lab: Lab, name: str) -> None:
         self._lab, self._name = lab, name
         lab.start_engines(name)
-        lab.node(name)
-        lab.manager.docker("node", "update", "--availability=drain", name)
+        # A task of a global service would make it a real member of that service's networks.
+        lab.node(name, join_args=["--availability=drain"])
         wait_until("it has the ingress network", lambda: saved_config(lab, name).attachments)
-        wait_until("it is empty", lambda: not lab.engines[name].docker("ps", "-q").stdout)
         self.config = saved_config(lab, name)
         [socket] = lab.nodes[name].root.glob("**/net/control.sock")
         self._client = NetworkClient(socket.parent.parent)

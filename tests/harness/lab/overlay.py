@@ -132,14 +132,20 @@ class Lab(ExitStack):
             list(pool.map(start, engines))
 
     def node(
-        self, name: str, *, manager: bool = False, podman: bool = False, args: Sequence[str] = ()
+        self,
+        name: str,
+        *,
+        manager: bool = False,
+        podman: bool = False,
+        args: Sequence[str] = (),
+        join_args: Sequence[str] = (),
     ) -> Swarmd:
         """Add a host with swarmd and an engine to the swarm."""
         self.start_engines(name, kind=Podman if podman else Engine)
         options = ("--engine", f"unix://{self.engines[name].socket}", *args)
         daemon = self.enter_context(Swarmd(name, lan=self.lan, args=options))
         self.callback(self.lan.host(name).kill_all, str(daemon.root))  # its helper processes, too
-        self.enter_swarm(daemon, manager)
+        self.enter_swarm(daemon, manager, *join_args)
         return daemon
 
     def stock(self, name: str, *, manager: bool = False) -> Engine:
@@ -148,12 +154,12 @@ class Lab(ExitStack):
         self.enter_swarm(self.engines[name], manager)
         return self.engines[name]
 
-    def enter_swarm(self, node: DaemonProcess, manager: bool) -> None:
+    def enter_swarm(self, node: DaemonProcess, manager: bool, *join_args: str) -> None:
         """Let a running daemon join the swarm, or start it."""
         if self.nodes:
             role = "manager" if manager else "worker"
             token = self.manager.docker("swarm", "join-token", "-q", role).stdout.strip()
-            command = ["join", "--token", token, f"{self.manager.ip}:2377"]
+            command = ["join", *join_args, "--token", token, f"{self.manager.ip}:2377"]
         else:
             command = ["init", "--dispatcher-heartbeat", "20s"]  # test machines are busy
         node.docker("swarm", *command, "--advertise-addr", node.ip)
