@@ -13,7 +13,7 @@ from playwright.sync_api import Page, expect
 
 from tests.harness.lab.browser import Browser, faults_of, require_browser, show, views_of
 from tests.harness.lab.compose import require_compose
-from tests.harness.lab.engines import require_engine
+from tests.harness.lab.engines import require_engine, wait_until
 from tests.harness.lab.overlay import Lab
 from tests.harness.lab.swarmds import Swarmd
 
@@ -175,6 +175,9 @@ def test_a_half_failed_release_needs_attention_and_is_rolled_back(
         flags = ("--detach", "--prune", "--resolve-image=never", f"--message=release {len(word)}")
         scene.manager.ctl("stack", "deploy", *flags, "-c", str(file), "blog")
 
+    def update_state(service: str) -> str:
+        return str(scene.lab.get(f"/services/{service}").get("UpdateStatus", {}).get("State"))
+
     require_compose()
     deploy("apple", "sleep 999", "cache")
     view = show(page, "services/stack/blog")
@@ -201,6 +204,8 @@ def test_a_half_failed_release_needs_attention_and_is_rolled_back(
     expect(deployer.locator("main button")).to_have_count(0)
     deployer.context.close()
 
+    # The end of its update gives the service a new version, which would outdate the page's plan.
+    wait_until("db is updated", lambda: update_state("blog_db") == "completed", 90)
     revisions.get_by_role("button", name="Roll back to 1").click()
     question = page.get_by_role("dialog")
     expect(question).to_contain_text(re.compile("Remove blog_mail.*Add blog_cache"), timeout=SOON)

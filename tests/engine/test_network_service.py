@@ -130,7 +130,10 @@ def wrapped_frame(payload: bytes) -> bytes:
 
 
 def send_as_peer(lab: ServiceLab, payload: bytes, node: ServiceNode) -> None:
-    """Send `wrapped_frame` from outside with the address of the third node, which is admitted."""
+    """Send `wrapped_frame` from outside with the address of the third node, once it is admitted."""
+    peer = re.compile(rf"\b{re.escape(lab.nodes[2].host.ip)}\b")
+    sets = ["nft", "list", "sets"]
+    wait_until("the peer is admitted", lambda: peer.search(node.host.run(sets).stdout), 90)
     with open_socket(lab.lan.host("outside"), socket.SOCK_DGRAM) as udp:
         udp.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, True)
         udp.bind((lab.nodes[2].host.ip, 0))
@@ -395,7 +398,7 @@ def test_neighbour_sends_only_as_itself(lab: ServiceLab, outside: Host) -> None:
     far = b.start(task("far", at(FRONT, "10.0.1.21")))
     wait_for_answers({"web.1"}, far, "10.0.1.11")
     owned = ("10.0.1.1", VIP, "10.0.1.21")
-    assert [who(victim, address) for address in (outside.ip, *owned[1:])] == [
+    assert [ask(victim, address)[0] for address in (outside.ip, *owned[1:])] == [
         "outside",
         "web.1",
         "far",
@@ -413,7 +416,7 @@ def test_neighbour_sends_only_as_itself(lab: ServiceLab, outside: Host) -> None:
             send_frames(attacker, [frame(mac, router, forged), frame(router, mac, response)])
             assert ask(attacker, "10.0.1.11", udp=True)[0] == "web.1"  # it arrives after those
         assert [known_mac(victim, address) for address in owned] == known
-        assert who(victim, lab.lan.host("server").ip, udp=True) == "server"
+        assert ask(victim, lab.lan.host("server").ip, udp=True)[0] == "server"
         assert b"forged" not in server.datagrams + victim.responder.datagrams
     near.run(["ip", "address", "add", "10.0.1.250/24", "dev", "eth0"])  # as keepalived does
     assert ask(victim, "10.0.1.250")[0] == "near"
@@ -425,7 +428,7 @@ def test_task_in_the_ingress_network_sends_only_as_itself(lab: ServiceLab) -> No
     )
     server = lab.lan.host("server")
     with closing(Responder(server)) as responder:
-        assert who(attacker, server.ip) == "server"
+        assert ask(attacker, server.ip)[0] == "server"
         mac, real = (mac_of(IPv4Address(ip)) for ip in ("10.0.0.20", "10.0.0.1"))
         packet = udp_packet("10.0.0.20", server.ip, b"forged")
         routers = (real, known_mac(attacker, "10.0.0.1"))
@@ -465,7 +468,7 @@ def test_nodes_may_send_from_other_addresses_and_have_their_own_tunnels() -> Non
             )
             host.run(["sh", "-ec", script])
         with closing(Responder(second)):
-            assert who(first, "192.0.2.2") == "b"
+            assert ask(first, "192.0.2.2")[0] == "b"
 
 
 def test_a_reply_cannot_carry_vxlan(lab: ServiceLab) -> None:

@@ -211,7 +211,7 @@ def test_a_worker_cannot_invent_names_or_ports_and_is_shut_out_by_its_removal(la
     def believes(host: str) -> bool:
         return address in addresses_of(lab, host, "web", "tasks.web")
 
-    wait_until("the lie has spread, as a Docker Engine shows", lambda: believes("s"))
+    wait_until("the lie has spread, as a Docker Engine shows", lambda: believes("s"), 90)
     assert intruder.is_heard_by("s")
     for host in ("m", "w"):
         assert not believes(host)
@@ -226,13 +226,14 @@ def test_a_worker_cannot_invent_names_or_ports_and_is_shut_out_by_its_removal(la
 def test_the_service_outlives_swarmd_and_is_started_again(lab: Lab) -> None:
     node, tasks = lab.nodes["w"], {task["ID"] for task in lab.wait_running("web", 3)}
     [service] = lab.network_services("w")
+    script = "timeout 3 wget -qO- m-task"
+    wait_until("w knows m's task", lambda: lab.inside("w", "web", script).stdout == "m-task\n", 90)
     node.kill()
     assert lab.inside("w", "web", "timeout 5 wget -qO- m-task").stdout == "m-task\n"
     node.start()
     wait_until("it is in the swarm", lambda: "active" in node.docker("info").stdout)
     assert lab.network_services("w") == [service]
     lab.kill_network_service("w")
-    script = "timeout 3 wget -qO- m-task"
     wait_until("names are back", lambda: lab.inside("w", "web", script).stdout == "m-task\n")
     assert {task["ID"] for task in lab.wait_running("web", 3)} == tasks
 
