@@ -69,15 +69,18 @@ ALLOWED = frozenset(
 
 # Docker Engine expands templates without any limit on time or memory. So a deployer's have only
 # fields, conditions and look-ups, and no loops, definitions, variables or formatting.
+# The repeated groups are atomic, because Python 3.11.2 (Debian 12) otherwise continues a possessive
+# repetition from where its last attempt has failed (CPython issue 106052).
 _WORD = r"(?:if|else|end|eq|ne|not|and|or|index|env|secret|config)\b"
-_ACTION = rf'\{{\{{(?:[\s()|-]|\.\w++|\d++\b|"[^"\\\n]*+"|{_WORD})*+\}}\}}'
-_TEXT = r"(?:[^{]++|\{(?!\{))*+"
-TEMPLATE = re.compile(rf"{_TEXT}(?:{_ACTION}{_TEXT}){{0,256}}+", re.ASCII)
+_ACTION = rf'\{{\{{(?>[\s()|-]|\.\w++|\d++\b|"[^"\\\n]*+"|{_WORD})*+\}}\}}'
+_TEXT = r"(?>[^{]++|\{(?!\{))*+"
+TEMPLATE = re.compile(rf"{_TEXT}(?>{_ACTION}{_TEXT}){{0,256}}+", re.ASCII)
 """A text with at most 256 such actions."""
-NAME_TEMPLATE = r"\{\{ *\.(Service|Task)\.Name *\}\}"
-ID_TEMPLATE = r"\{\{ *\.(Task\.Slot|Node\.Hostname|(Service|Task|Node)\.ID) *\}\}"
+# No group captures: inside a possessive repetition, that can raise SystemError in Python 3.11.
+NAME_TEMPLATE = r"\{\{ *\.(?:Service|Task)\.Name *\}\}"
+ID_TEMPLATE = r"\{\{ *\.(?:Task\.Slot|Node\.Hostname|(?:Service|Task|Node)\.ID) *\}\}"
 # Podman joins the parts of a mount with commas, and splits them again.
-_PATH = rf'(?:[^,"\n{{]|\{{(?!\{{)|{NAME_TEMPLATE}|{ID_TEMPLATE})*+'
+_PATH = rf'(?>[^,"\n{{]|\{{(?!\{{)|{NAME_TEMPLATE}|{ID_TEMPLATE})*+'
 # Every enum is listed, and every text that an engine expands or splits. An enum's value is its
 # name. For a map, the pattern is that of its values, and no key may contain `=`.
 VALUES = {

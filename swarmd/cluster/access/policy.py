@@ -437,7 +437,7 @@ def _volume_group(annotations: api.Annotations) -> list[str]:
 def _with_names(text: str, spec: api.ServiceSpec) -> str:
     name = spec.annotations.name
     task = f"{name}.{{{{.Task.Slot}}}}.{{{{.Task.ID}}}}"
-    return re.sub(NAME_TEMPLATE, lambda found: name if found[1] == "Service" else task, text)
+    return re.sub(NAME_TEMPLATE, lambda found: name if "Service" in found[0] else task, text)
 
 
 def _expanded(text: str, spec: api.ServiceSpec) -> str:

@@ -55,8 +55,8 @@ _TOKEN = re.compile(
         |(?:\d[\d_]*)?\.?\d[\d_]*\.?(?:[eE][+-]?\d+)?))
   | (?P<DOT>\.)
   | (?P<NAME>[A-Za-z_]\w*)
-  | (?P<STRING>"(?:[^"\\\n]|\\.)*+")
-  | (?P<CHARACTER>'(?:[^'\\\n]|\\.)*+')
+  | (?P<STRING>"(?>[^"\\\n]|\\.)*+")
+  | (?P<CHARACTER>'(?>[^'\\\n]|\\.)*+')
   | (?P<RAW>`[^`]*`)
   | (?P<DECLARE>:=) | (?P<ASSIGN>=) | (?P<PIPE>\|) | (?P<OPEN>\() | (?P<CLOSE>\))
     """,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -50,7 +51,7 @@ def test_each_label_of_swarmd_has_been_decided() -> None:
     keys = {value for name, value in vars(labels).items() if name.endswith("_LABEL")}
     allowed = {key for key in keys for place in ALLOWED_LABELS.values() if place.fullmatch(key)}
     not_reserved, of_nodes = {labels.NAMESPACE_LABEL, labels.IMAGE_LABEL}, {labels.DRAIN_LABEL}
-    assert keys - allowed == not_reserved | of_nodes
+    assert keys - allowed == not_reserved | of_nodes | {labels.CONTAINER_DOMAINS_LABEL}
 
 
 @pytest.mark.parametrize(
@@ -71,6 +72,10 @@ def test_each_label_of_swarmd_has_been_decided() -> None:
 )
 def test_templates_of_deployers(text: str, is_allowed: bool) -> None:
     assert bool(TEMPLATE.fullmatch(text)) is is_allowed
+
+
+def test_a_path_may_have_a_name_and_an_id() -> None:
+    assert re.fullmatch(VALUES["Mount.target"], "/{{.Task.Name}}{{.Node.ID}}a")
 
 
 @pytest.mark.parametrize("form", ["%s", "A=%s", "A=B=%s", '{{"=%s"}}', '{{"%s"}}=', '{{"%s"}}'])
