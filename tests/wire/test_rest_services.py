@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -453,6 +454,30 @@ async def test_other_tasks_run_during_a_large_batch_of_lines(
     async with serving(tmp_path, FakeBackend(MANAGER, control)) as rest:
         await rest.call("GET", "/services/a/logs?stdout=1")
     assert sum(in_a_row) == 3000 and max(in_a_row) <= 256
+
+
+async def test_a_client_that_leaves_ends_its_log_subscription(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ended = asyncio.Event()
+
+    async def endless_log() -> AsyncIterator[api.SubscribeLogsMessage]:
+        try:
+            while True:
+                yield a_line("more\n")
+        finally:
+            ended.set()
+
+    control, stream = FakeControl(), endless_log()  # referenced, so no garbage collection ends it
+    service = api.Service(spec=a_service_spec("a"))
+    control.responses["Control/GetService"] = api.GetServiceResponse(service=service)
+    monkeypatch.setattr(control, "server_stream", lambda *_: stream)
+    async with serving(tmp_path, FakeBackend(MANAGER, control)) as rest:
+        reader, writer = await asyncio.open_unix_connection(rest.path)
+        writer.write(b"GET /services/a/logs?stdout=1&follow=1 HTTP/1.1\r\nHost: x\r\n\r\n")
+        await reader.readuntil(b"more\n")
+        writer.transport.abort()
+        await asyncio.wait_for(ended.wait(), 20)
 
 
 def written(task: str, second: int, data: bytes, stream: int = 1) -> api.LogMessage:

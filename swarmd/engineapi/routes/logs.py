@@ -31,6 +31,7 @@ from swarmd.engineapi.routes import Table
 from swarmd.engineapi.timestamps import go_unix_nanos
 from swarmd.gocompat.strconv import parse_int
 from swarmd.http.hijack import when_lost
+from swarmd.rpc.streams import as_generator
 
 _CONTENT_TYPE_SINCE = (1, 42)
 _PREFIX = "com.docker.swarm"
@@ -188,7 +189,7 @@ class _LogWriter:
 
     async def _receive(self, messages: AsyncIterator[Any]) -> None:
         try:
-            async with aclosing(_as_generator(messages)) as stream:
+            async with aclosing(as_generator(messages)) as stream:
                 async for batch in stream:
                     await self._take(filter(None, map(self._joiner.add, batch.messages)))
                     await self._flush()
@@ -244,11 +245,6 @@ class _LogWriter:
         data, self._unsent = b"".join(self._unsent), []
         if data:
             await self._response.write(data)
-
-
-async def _as_generator(messages: AsyncIterator[Any]) -> Any:
-    async for message in messages:
-        yield message
 
 
 def _framed(stream: int, line: bytes) -> bytes:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from typing import TypeAlias
 
 from swarmd import api
 from swarmd.base.aio import Channel, ChannelClosed
@@ -41,23 +42,9 @@ DETAILS_PER_MESSAGE_MAX = 20_000
 LINES_PER_MESSAGE_MAX = 4096
 CONTEXT_BYTES_MAX = 512
 
-
-class Feed:
-    """The log subscriptions to send to one node: each when it begins, and again when it ends."""
-
-    def __init__(self) -> None:
-        self.channel: Channel[api.SubscriptionMessage] = Channel(SUBSCRIPTIONS_WAITING_MAX)
-        self._active: set[str] = set()
-
-    def offer(self, subscription: Subscription) -> None:
-        """Tell the node about a subscription, or about its end."""
-        if subscription.closed:
-            self._active.discard(subscription.id)
-        elif subscription.id in self._active:
-            return
-        else:
-            self._active.add(subscription.id)
-        self.channel.put_nowait(subscription.message())
+# The log subscriptions to send to one node: each when it begins, and again if it ends before the
+# node has sent all its logs.
+Feed: TypeAlias = Channel[api.SubscriptionMessage]
 
 
 class _Term:
@@ -72,7 +59,7 @@ class _Term:
 
     def notify(self, node_id: str, subscription: Subscription) -> None:
         for feed in self.feeds.get(node_id, {}).values():
-            feed.offer(subscription)
+            feed.put_nowait(subscription.message())
 
     def settle(self, subscription: Subscription) -> None:
         """End the client's stream if no more logs can come."""
@@ -97,7 +84,7 @@ class _Term:
         self.closed = True
         for feeds in self.feeds.values():
             for feed in feeds.values():
-                feed.channel.close()
+                feed.close()
         for outbox in self.outboxes.values():
             outbox.abandon()
             outbox.finish()
@@ -200,14 +187,14 @@ class LogBroker:
         """
         term = self._broker.require()
         node_id = peer.node_id
-        feed = Feed()
+        feed = Feed(SUBSCRIPTIONS_WAITING_MAX)
         for subscription in term.routing.connect(node_id):
-            feed.offer(subscription)
+            feed.put_nowait(subscription.message())
         feeds = term.feeds.setdefault(node_id, {})
         feeds[id(feed)] = feed
         try:
             while True:
-                yield await feed.channel.get()
+                yield await feed.get()
         except ChannelClosed as error:
             if not term.closed:
                 raise ResourceExhausted(TOO_SLOW) from error
