@@ -26,7 +26,8 @@ CALL_SECONDS = 5.0
 # Heartbeat interval in seconds if the manager sends none. With 0, we would send without a pause.
 HEARTBEAT_SECONDS_DEFAULT = 5.0
 REPORTS_PER_CALL_MAX = 1024
-# Maximum log subscriptions remembered, including finished ones. When full, the oldest is cancelled.
+# Maximum log subscriptions remembered, including finished ones. When full, the oldest finished one
+# is forgotten. Only if all are still running is the oldest cancelled.
 SUBSCRIPTIONS_MAX = 1000
 
 INITIATION_TIMED_OUT = "session initiation timed out"
@@ -189,7 +190,8 @@ class Session:
         if sending is not None:
             return  # managers may send it twice
         if len(self._sending) >= SUBSCRIPTIONS_MAX:
-            self._sending.pop(next(iter(self._sending))).cancel()
+            finished = (id for id, task in self._sending.items() if task.done())
+            self._sending.pop(next(finished, next(iter(self._sending)))).cancel()
         work = self._publish(message)
         self._sending[message.id] = tasks.spawn(work, f"agent-logs-{message.id}")
 

@@ -69,6 +69,7 @@ class Line:
         self.heartbeat_error: SwarmError | None = None
         self.report_error: SwarmError | None = None
         self.publish_error: SwarmError | None = None
+        self.open_log_streams = 0
         self.closed = asyncio.Event()
 
     async def unary(self, method, request, *, timeout=None, metadata=()):
@@ -113,7 +114,11 @@ class Line:
     async def client_stream(self, method, requests, *, timeout=None, metadata=()):
         assert method == "LogBroker/PublishLogs"
         assert timeout is None  # a client may follow logs for days
-        self.published.put_nowait([message async for message in requests])
+        self.open_log_streams += 1
+        try:
+            self.published.put_nowait([message async for message in requests])
+        finally:
+            self.open_log_streams -= 1
         if self.publish_error is not None:
             raise self.publish_error
         return api.PublishLogsResponse()
@@ -714,3 +719,16 @@ async def test_remembered_subscriptions_are_bounded(world: World) -> None:
                     assert (await line.published.get())[0].subscription_id == id
     finally:
         session_module.SUBSCRIPTIONS_MAX = before
+
+
+@agent_test
+async def test_finished_subscriptions_do_not_end_one_that_follows(world: World) -> None:
+    following = subscription("following")
+    following.options.follow = True
+    async with world.running():
+        line = await world.next_session()
+        line.subscriptions.queue.put_nowait(following)
+        for number in range(session_module.SUBSCRIPTIONS_MAX + 1):
+            line.subscriptions.queue.put_nowait(subscription(str(number)))
+            await line.published.get()
+        assert line.open_log_streams == 1
