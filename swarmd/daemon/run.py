@@ -124,7 +124,7 @@ async def serve(config: DaemonConfig, reload_config: Callable[[], DaemonConfig])
             # Warns of an engine that is in a swarm too. The agent would do so, but it does not
             # start if that engine has taken the manager's port.
             above.spawn(engine.describe(), "engine-check")
-        tune_garbage_collector()
+        gc.freeze()  # modules live as long as the process, so the collector need not check them
         await stop.wait()
         log.info("stopping")
         notify("STOPPING=1")
@@ -152,16 +152,6 @@ async def reload_on_hangup(hangup: asyncio.Event, reloader: Reloader) -> None:
         await hangup.wait()
         hangup.clear()
         await reloader.reload()
-
-
-def tune_garbage_collector() -> None:
-    """Let Python's garbage collector check long-lived objects less often.
-
-    Modules and stored objects live as long as the process. Checking them again and again takes a
-    tenth of a busy manager's time, and causes pauses that other managers could notice.
-    """
-    gc.freeze()
-    gc.set_threshold(20_000, 20, 50)
 
 
 def build(
