@@ -32,9 +32,9 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 CONCURRENT_PROBES_MAX = 200
-# After a join: how long a fault must last, and how long it may take to learn of a tunnel.
-JOIN_FAULT_SECONDS = 5.0
-JOIN_TUNNEL_SECONDS = 3.0
+JOIN_FAULT_SECONDS = 5.0  # how long a fault must last to be reported after a join
+JOIN_TUNNEL_SECONDS = 3.0  # the wait for a tunnel if no other node is known to have one
+JOIN_TIMEOUT_SECONDS = 30.0  # the first result after this time is final
 _RETRY_SECONDS = 0.2
 _ASKED_BACK_MAX = 3  # members that are asked to reach this node
 _TARGETS_PER_HOST_MAX = 3
@@ -106,6 +106,12 @@ class NetworkCheck:
         if not faults and tested and all(findings[0].level == "fault" for findings in tested):
             faults = tested[0]
         return faults, bool(tested)
+
+    def expects_tunnel(self) -> bool:
+        """Return whether another member is in the ingress network. Its records may come later."""
+        cluster = self._member.cluster
+        ingress = (overlay.network.id for overlay in self._overlays if overlay.network.ingress)
+        return cluster is not None and any(map(cluster.networkdb.peers, ingress))
 
     def _chosen(self) -> tuple[list[Overlay], list[Finding]]:
         wanted = self._request.network
@@ -351,20 +357,27 @@ class NetworkCheck:
 
 
 async def check_ports(new_check: Callable[[], NetworkCheck]) -> list[Finding]:
-    """Return the faults of `NetworkCheck.ports` that outlast the first seconds after a join.
+    """Repeat `NetworkCheck.ports` after a join, and return the faults that persist.
 
-    Other nodes need a moment to learn of this one. If no tunnel is known by then, none is tested:
-    the other nodes may have no container engine.
+    The nodes need a moment to learn of each other, and longer on a slow host. There may be no
+    tunnel to test, because the other nodes may have no container engine.
     """
     now = asyncio.get_running_loop().time
-    began = now()
+    began = unchanged_since = now()
+    previous: list[Finding] = []
     while True:
-        waited = now() - began
-        faults, tested_tunnel = await new_check().ports()
-        if faults and waited >= JOIN_FAULT_SECONDS:
+        check, checked_at = new_check(), now()
+        faults, tested_tunnel = await check.ports()
+        if faults != previous:
+            previous, unchanged_since = faults, checked_at
+        lasted = checked_at - unchanged_since
+        if faults:
+            is_final = lasted >= JOIN_FAULT_SECONDS
+        else:
+            has_no_tunnel = lasted >= JOIN_TUNNEL_SECONDS and not check.expects_tunnel()
+            is_final = tested_tunnel or has_no_tunnel
+        if is_final or checked_at - began >= JOIN_TIMEOUT_SECONDS:
             return faults
-        if not faults and (tested_tunnel or waited >= JOIN_TUNNEL_SECONDS):
-            return []
         await asyncio.sleep(_RETRY_SECONDS)
 
 
