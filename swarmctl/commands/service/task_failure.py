@@ -14,7 +14,7 @@ from swarmctl.errors import CliError
 from swarmctl.humanize import printable
 
 LOG_LINES = 10
-LOG_TIMEOUT_SECONDS = 5.0
+LOG_TIMEOUT_SECONDS = 30.0
 _NO_ERROR = {"complete": "its command ended with exit code 0"}
 _CAUSE = re.compile(r" due to failure or early termination of task (\w+)")
 
@@ -65,7 +65,7 @@ def last_lines(client: Client, task: Task) -> str:
         except CliError as error:
             errors.append(error.message)
 
-    # A node that has just died never ends its log, and the rest of the explanation must not wait.
+    # A busy node needs several seconds. The timeout is for a node that never ends its log.
     thread = threading.Thread(target=read, daemon=True)
     thread.start()
     thread.join(LOG_TIMEOUT_SECONDS)
