@@ -140,6 +140,11 @@ def test_containers_and_networks_look_as_on_a_stock_node(lab: Lab) -> None:
             "ps": sorted(shown.strip().split(",")),
         }
 
+    def knows_all_peers(host: str) -> bool:
+        peers = inspect(lab, host, "network", "inspect", "back").get("Peers", ())
+        return sorted(peer["IP"] for peer in peers) == sorted(lab.nodes[name].ip for name in "mws")
+
+    wait_until("the gossip has spread", lambda: all(map(knows_all_peers, "ws")), 90, 0.5)
     assert view("w") == view("s")
     assert ".swarmd-" not in lab.manager.docker("network", "ls").stdout
 

@@ -53,7 +53,19 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
+@pytest.fixture(autouse=True)
+def no_services(lab: Lab) -> None:
+    """Remove the services of earlier tests: parallel runs take the tests in any order."""
+    for service in lab.get("/services"):
+        lab.manager.docker("service", "rm", service["ID"])
+    wait_until("the tasks are gone", lambda: not lab.get("/tasks"), 90)
+
+
 def test_file_survives_updates_a_drain_and_a_new_deploy(lab: Lab, tmp_path: Path) -> None:
+    def is_updated() -> bool:
+        status = lab.get("/services/shop_db").get("UpdateStatus", {})
+        return bool(status.get("State") == "completed")
+
     db = {"image": "busybox", "command": COMMAND, "volumes": ["data:/data"]}
     model = {"services": {"db": db | {"stop_grace_period": "0s"}}, "volumes": {"data": {}}}
     (tmp_path / "compose.yaml").write_text(json.dumps(model))
@@ -70,8 +82,9 @@ def test_file_survives_updates_a_drain_and_a_new_deploy(lab: Lab, tmp_path: Path
     wait_for_starts(lab, "w", "shop_data", 1)
     ctl(lab, "node", "update", "--availability=active", "m")
     for count in (2, 3):
-        ctl(lab, "service", "update", "-d", "--force", "shop_db")
+        ctl(lab, "service", "update", "-d", "--force", "--update-monitor=1s", "shop_db")
         wait_for_starts(lab, "w", "shop_data", count)
+        wait_until("the update is complete", is_updated, 90, 0.2)
 
     refused = ctl(lab, "node", "drain", "w", check=False)
     assert refused.returncode == 1 and "shop_data (shop_db)" in refused.stderr
@@ -101,7 +114,14 @@ def test_file_survives_updates_a_drain_and_a_new_deploy(lab: Lab, tmp_path: Path
 
 def test_task_goes_to_the_only_node_that_has_its_volume(lab: Lab) -> None:
     ctl(lab, "node", "update", "--availability=pause", "w")
-    create = ("service", "create", "-d", "--no-resolve-image", "--name=app")
+    create = (
+        "service",
+        "create",
+        "-d",
+        "--no-resolve-image",
+        "--stop-grace-period=0s",
+        "--name=app",
+    )
     ctl(lab, *create, "--mount=src=old,dst=/data", "busybox", *COMMAND)
     error = wait_until("the task waits", lambda: lab.error_of("app", "pending"))
     assert error.startswith("volume old is on node w, which is paused")
