@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, Route, expect
 
 from tests.harness.lab.browser import Browser, faults_of, require_browser, show, views_of
 from tests.harness.lab.compose import require_compose
@@ -175,6 +175,9 @@ def test_a_half_failed_release_needs_attention_and_is_rolled_back(
         flags = ("--detach", "--prune", "--resolve-image=never", f"--message=release {len(word)}")
         scene.manager.ctl("stack", "deploy", *flags, "-c", str(file), "blog")
 
+    def send_with_old_version(route: Route) -> None:
+        route.continue_(url=re.sub(r"version=\d+", "version=1", route.request.url))
+
     def update_state(service: str) -> str:
         return str(scene.lab.get(f"/services/{service}").get("UpdateStatus", {}).get("State"))
 
@@ -204,11 +207,12 @@ def test_a_half_failed_release_needs_attention_and_is_rolled_back(
     expect(deployer.locator("main button")).to_have_count(0)
     deployer.context.close()
 
-    # The end of its update gives the service a new version, which would outdate the page's plan.
+    # After this, the only version conflict is the one that the test causes.
     wait_until("db is updated", lambda: update_state("blog_db") == "completed", 90)
     revisions.get_by_role("button", name="Roll back to 1").click()
     question = page.get_by_role("dialog")
     expect(question).to_contain_text(re.compile("Remove blog_mail.*Add blog_cache"), timeout=SOON)
+    page.route(re.compile(r"/services/\w+/update"), send_with_old_version, times=1)
     question.get_by_role("button", name="Roll back").click()
     expect(revisions).to_contain_text(
         re.compile("Revision 3succeeded.*adarollback to 1"), timeout=SOON

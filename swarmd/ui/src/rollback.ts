@@ -1,11 +1,13 @@
 // The rollback of a stack. The manager plans and checks it, and the page only sends the steps that it gets.
 
 import { ask } from "./actions.js";
+import type { Api } from "./api.js";
 import type { App } from "./app.js";
 import { type Child, h } from "./dom.js";
 import { type Json, items, number, strings, sub, text } from "./objects.js";
 
 const VERBS: Readonly<Record<string, string>> = { create: "Add", update: "Change", remove: "Remove" };
+const UPDATE_ATTEMPTS = 5;
 const NO_LOGIN =
   "A service that is added gets no registry login. For a private image, use swarmctl stack rollback --with-registry-auth.";
 
@@ -71,5 +73,18 @@ function send({ api }: App, step: Json): Promise<unknown> {
   const [old, spec] = [sub(step, "Old"), sub(step, "Spec")];
   if (step["Action"] === "create") return api.post("/services/create", spec);
   if (step["Action"] === "remove") return api.delete(`/services/${text(old, "ID")}`);
-  return api.post(`/services/${text(old, "ID")}/update`, spec, { version: String(sub(old, "Version")["Index"]) });
+  return updateService(api, old, spec, UPDATE_ATTEMPTS);
+}
+
+/** Replace the spec of the service `old`. Managers also write to a service, so only a changed spec is a conflict. */
+async function updateService(api: Api, old: Json, spec: Json, attempts: number): Promise<Json> {
+  const path = `/services/${text(old, "ID")}`;
+  try {
+    return await api.post(`${path}/update`, spec, { version: String(sub(old, "Version")["Index"]) });
+  } catch (error) {
+    if (attempts === 1 || !messageOf(error).includes("update out of sequence")) throw error;
+    const current = await api.get(path);
+    if (JSON.stringify(current["Spec"]) !== JSON.stringify(old["Spec"])) throw error;
+    return updateService(api, current, spec, attempts - 1);
+  }
 }

@@ -3082,6 +3082,7 @@ function plainLines() {
 
 // src/rollback.ts
 var VERBS = { create: "Add", update: "Change", remove: "Remove" };
+var UPDATE_ATTEMPTS = 5;
 var NO_LOGIN = "A service that is added gets no registry login. For a private image, use swarmctl stack rollback --with-registry-auth.";
 function serviceChanges(services2) {
   const item = (service2) => h(
@@ -3137,7 +3138,18 @@ function send({ api }, step) {
   const [old, spec] = [sub(step, "Old"), sub(step, "Spec")];
   if (step["Action"] === "create") return api.post("/services/create", spec);
   if (step["Action"] === "remove") return api.delete(`/services/${text(old, "ID")}`);
-  return api.post(`/services/${text(old, "ID")}/update`, spec, { version: String(sub(old, "Version")["Index"]) });
+  return updateService(api, old, spec, UPDATE_ATTEMPTS);
+}
+async function updateService(api, old, spec, attempts) {
+  const path = `/services/${text(old, "ID")}`;
+  try {
+    return await api.post(`${path}/update`, spec, { version: String(sub(old, "Version")["Index"]) });
+  } catch (error) {
+    if (attempts === 1 || !messageOf(error).includes("update out of sequence")) throw error;
+    const current = await api.get(path);
+    if (JSON.stringify(current["Spec"]) !== JSON.stringify(old["Spec"])) throw error;
+    return updateService(api, current, spec, attempts - 1);
+  }
 }
 
 // src/stacks.ts
