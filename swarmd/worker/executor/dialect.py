@@ -35,11 +35,22 @@ class Dialect(Struct, frozen=True):
 
     api_version: tuple[int, ...]
 
-    is_podman = False
     has_log_details = True
     """Whether each line of a log begins with its attributes, when these are requested."""
     ended_containers_hold_networks = False
     """Whether ended containers must be disconnected before their network can be removed."""
+    has_debug_vars = True
+    """Whether `GET /debug/vars` shows the engine's command line."""
+    has_embedded_dns = True
+    """Whether a container in a macvlan network asks the engine's resolver first."""
+    has_config_networks = True
+    """Whether a network can take its settings from another one (`ConfigFrom`)."""
+    has_endpoint_options = True
+    """Whether any version of the engine applies an endpoint's `DriverOpts`."""
+    archives_keep_owners = True
+    """Whether the archive API keeps the owners of a volume's files and of its root directory."""
+    extracts_into_nested_mounts = True
+    """Whether an archive that is extracted at a path reaches the volumes below that path."""
 
     @property
     def creates_with_all_networks(self) -> bool:
@@ -53,6 +64,13 @@ class Dialect(Struct, frozen=True):
     def macvlan_options(self, parent: str, mode: str) -> dict[str, str]:
         """Return the driver options for the copy of an overlay network."""
         return {"parent": parent, "macvlan_mode": mode}
+
+    def macvlan_pool(self, subnet: str, gateway: str) -> dict[str, str]:
+        """Return the entry of `IPAM.Config` for the copy of an overlay network.
+
+        Its range leaves no address for a container that is started on the engine by hand.
+        """
+        return {"Subnet": subnet, "Gateway": gateway, "IPRange": f"{gateway}/32"}
 
     def obeys_dns(self, own_servers: Sequence[str], *, has_bridge: bool) -> bool:
         """Return True if a container's look-ups reach the server that its field `Dns` names.
@@ -74,7 +92,7 @@ class Dialect(Struct, frozen=True):
         """Raise `TaskFailed` for an option of an attachment that this engine would ignore."""
         for option in options:
             api_version, release = _ENDPOINT_OPTIONS.get(option, ((), ""))
-            if release and (self.is_podman or self.api_version < api_version):
+            if release and (not self.has_endpoint_options or self.api_version < api_version):
                 raise TaskFailed(
                     f"the network option {option} needs Docker Engine {release} or newer on this "
                     "node: remove the option, or upgrade the engine"
@@ -107,9 +125,14 @@ class PodmanDialect(Dialect, frozen=True):
     release: tuple[int, ...] = ()
     """Podman's own version, such as (5, 4, 2)."""
 
-    is_podman = True
     has_log_details = False
     ended_containers_hold_networks = True
+    has_debug_vars = False
+    has_embedded_dns = False
+    has_config_networks = False
+    has_endpoint_options = False
+    archives_keep_owners = False
+    extracts_into_nested_mounts = False
 
     def obeys_dns(self, own_servers: Sequence[str], *, has_bridge: bool) -> bool:
         """Podman asks its own servers first, and for a named bridge it asks from the host."""
@@ -125,6 +148,10 @@ class PodmanDialect(Dialect, frozen=True):
         return {"parent": parent, "mode": mode} | (
             {"metric": "200"} if self.release >= (5,) else {}
         )
+
+    def macvlan_pool(self, subnet: str, gateway: str) -> dict[str, str]:
+        """Return the entry without a range."""
+        return {"Subnet": subnet, "Gateway": gateway}
 
     async def create_network(self, calls: JsonClient, request: Json) -> str:
         """Use Podman's own API for the option `metric`, which the compatible one would drop."""

@@ -76,7 +76,7 @@ class EngineOptionsReader:
         with suppress(SwarmError, HTTPError, LookupError, TypeError, TimeoutError):
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 dialect = await self._engine.dialect()
-                if dialect is not self._asked and not dialect.is_podman:
+                if dialect is not self._asked and dialect.has_debug_vars:
                     self._command_line = (await self._engine.calls().get("/debug/vars"))["cmdline"]
                 self._asked = dialect
         self.options = read_options(self._command_line)

@@ -57,14 +57,12 @@ def overlay_endpoints(
     They are not `Internal`, whatever the overlay network is: some engines would forward no names.
     `existing` names the engine's networks: a copy from before `OVERLAY_COPY_PREFIX` stays in use.
     """
-    found, podman = [], dialect.is_podman
+    found, embedded_dns = [], dialect.has_embedded_dns
     for attachment, interface in zip(config.connected, result.interfaces, strict=True):
         network = attachment.network
         cidrs = [subnet.cidr for subnet in network.subnets]
         number = cidrs.index(interface.subnet) if interface.subnet in cidrs else 0
-        pool = {"Subnet": str(interface.subnet), "Gateway": str(interface.gateway)}
-        if not podman:  # a container that is started on the engine by hand gets no address
-            pool["IPRange"] = f"{interface.gateway}/32"
+        pool = dialect.macvlan_pool(str(interface.subnet), str(interface.gateway))
         name = copy_name(network.name, network.id, number)
         request: Json = {
             "Name": name if name in existing else OVERLAY_COPY_PREFIX + name,
@@ -79,7 +77,7 @@ def overlay_endpoints(
         endpoint = {"IPAMConfig": address, "MacAddress": interface.mac}
         is_foreign = bool(config.service_id and attachment.rank)
         found.append(
-            LocalEndpoint(request["Name"], request, endpoint, interface, not podman, is_foreign)
+            LocalEndpoint(request["Name"], request, endpoint, interface, embedded_dns, is_foreign)
         )
     return found
 
@@ -90,7 +88,7 @@ def with_options(endpoint: LocalEndpoint, task: api.Task, dialect: Dialect) -> L
     Raises `TaskFailed` for what the engine would ignore.
     """
     name = without_copy_names(endpoint.name)
-    if dialect.is_podman and "ConfigFrom" in (endpoint.create or {}):
+    if not dialect.has_config_networks and "ConfigFrom" in (endpoint.create or {}):
         raise TaskFailed(
             f"the network {name} has --config-from, which Podman lacks: run the service on nodes "
             "with Docker Engine"

@@ -49,19 +49,21 @@ class VolumeArchives:
 
     async def read(self, volume: str, rewriter: TarRewriter) -> AsyncGenerator[bytes, None]:
         """Yield the output of `rewriter` for a volume that exists, without the archive's end."""
-        calls, is_podman = self._calls(), (await self._engine.dialect()).is_podman
+        calls, dialect = self._calls(), await self._engine.dialect()
         async with self._container(f"{volume}:/{DIRECTORY}:ro,nocopy") as path:
             target = calls.target(f"{path}/archive", path=f"/{DIRECTORY}")
-            source = self._run_tar(path) if is_podman else calls.pieces("GET", target)
+            source = (
+                calls.pieces("GET", target) if dialect.archives_keep_owners else self._run_tar(path)
+            )
             async with aclosing(source) as pieces:
                 async for piece in pieces:
                     yield rewriter.feed(piece)
 
     async def write(self, volume: str, archive: AsyncIterator[bytes]) -> TarRewriter:
         """Extract an untrusted archive into a new volume. Returns the rewriter that checked it."""
-        calls, is_podman = self._calls(), (await self._engine.dialect()).is_podman
+        calls, dialect = self._calls(), await self._engine.dialect()
         # Docker Engine ignores the owner of ".", and Podman does not find a volume below the path.
-        rewriter = TarRewriter(".", "." if is_podman else DIRECTORY)
+        rewriter = TarRewriter(".", DIRECTORY if dialect.extracts_into_nested_mounts else ".")
         failures: list[TarError] = []
 
         async def body() -> AsyncIterator[bytes]:
@@ -76,7 +78,7 @@ class VolumeArchives:
         async with self._container(f"{volume}:/{DIRECTORY}:nocopy") as path:
             target = calls.target(
                 f"{path}/archive",
-                path=f"/{DIRECTORY}" if is_podman else "/",
+                path="/" if dialect.extracts_into_nested_mounts else f"/{DIRECTORY}",
                 copyUIDGID=False,
                 noOverwriteDirNonDir=True,
             )
@@ -89,7 +91,7 @@ class VolumeArchives:
                     raise
         if failures:
             raise failures[0]
-        if is_podman and (root := rewriter.root):
+        if not dialect.archives_keep_owners and (root := rewriter.root):
             # Podman gives a new volume to the user of the first container that has it.
             script = f"chown {root.uid}:{root.gid} $0 && chmod {root.mode:05o} $0"
             command = ("sh", "-c", script, f"/{DIRECTORY}")
@@ -109,8 +111,9 @@ class VolumeArchives:
     @asynccontextmanager
     async def _container(self, bind: str, command: Sequence[str] = _TAR) -> AsyncIterator[str]:
         """Create a container with the mount `bind`, and yield its path in the engine's API."""
-        name, is_podman = f"{NAME}-{next(self._numbers)}", (await self._engine.dialect()).is_podman
-        programs = [f"{path}:{path}:ro" for path in PROGRAM_DIRECTORIES if is_podman]
+        name, dialect = f"{NAME}-{next(self._numbers)}", await self._engine.dialect()
+        directories = () if dialect.archives_keep_owners else PROGRAM_DIRECTORIES
+        programs = [f"{path}:{path}:ro" for path in directories]
         request: Json = {
             "Entrypoint": list(command),
             "Env": ["PATH=/usr/bin:/bin"],
