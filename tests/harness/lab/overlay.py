@@ -218,10 +218,12 @@ class Lab(ExitStack):
 
     def deploy(self, case: str) -> None:
         """Deploy a file of tests/fixtures/stacks as a stack of the same name."""
-        file = str(ROOT / "tests/fixtures/stacks" / f"{case}.yml")
+        text = (ROOT / "tests/fixtures/stacks" / f"{case}.yml").read_text()
+        if self.manager.run(["docker", "--version"]).stdout.startswith("Docker version 20."):
+            text = f'version: "3.9"\n{text}'  # the docker CLI of Debian 12 requires a version
         docker = ["docker", "-H", f"unix://{self.manager.socket}", "stack", "deploy"]
-        command = [*docker, "--resolve-image", "never", "-c", file, case]
-        self.manager.run(["env", f"CASE_DOCKER={shutil.which('docker')}", *command])
+        command = [*docker, "--resolve-image", "never", "-c", "-", case]
+        self.manager.run(["env", f"CASE_DOCKER={shutil.which('docker')}", *command], stdin=text)
 
     def verdict(self, case: str) -> str:
         """Wait until the service `check` of a deployed stack has ended; return its last line."""
