@@ -38,7 +38,7 @@ def test_engines_join_with_tokens_that_expire(lan: Lan) -> None:
         assert join(e1, managers, m1) == JOINED.format("manager")
         wait_listed(m1, m1="Ready Leader", e1="Ready Reachable")
 
-        why = "join token has admitted the one node it may admit"
+        why = "join token has reached its limit of 1 node"
         assert join(e2, managers, m1) == f"{REFUSED}{why}\n"
         # Joins through the stock manager, which tells the leader the node's address.
         elsewhere = token(m1, "--from", "192.0.2.0/24")

@@ -141,8 +141,8 @@ def rejection(grant: Grant, now: float, address: str) -> str:
         end = datetime.fromtimestamp(grant.expires, UTC)
         return f"join token expired at {end:%Y-%m-%d %H:%M:%S} UTC"
     if found == USED_UP:
-        nodes = "the one node" if grant.uses == 1 else f"all {grant.uses} nodes"
-        return f"join token has admitted {nodes} it may admit"
+        nodes = "1 node" if grant.uses == 1 else f"{grant.uses} nodes"
+        return f"join token has reached its limit of {nodes}"
     if grant.networks and not _is_within(address, grant.networks):
         return f"join token is not valid from {address or 'an unknown address'}"
     return ""

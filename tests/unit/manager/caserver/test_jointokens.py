@@ -91,7 +91,7 @@ async def test_a_repeated_request_spends_no_second_use() -> None:
     async with running(a_server(world.store, world.committer)) as service:
         first = await join(service, token)
         assert await join(service, token) == first
-        with pytest.raises(InvalidArgument, match="has admitted the one node it may admit"):
+        with pytest.raises(InvalidArgument, match="has reached its limit of 1 node"):
             await join(service, token, b"another")
     assert len(world.store.view().all(api.Node)) == used(world.store) == 1
 
@@ -182,7 +182,7 @@ async def test_200_parallel_joins_over_a_change_of_leader_admit_50(tmp_path: Pat
         for begin in range(0, 200, 20):  # otherwise one entry would contain all of them
             batch = (until_answered(begin + number) for number in range(20))
             responses += await asyncio.gather(*batch)
-        assert sorted(set(responses)) == ["", "join token has admitted all 50 nodes it may admit"]
+        assert sorted(set(responses)) == ["", "join token has reached its limit of 50 nodes"]
         assert responses.count("") == 50
         last = next(one for one in members if leads(one))
         assert last is not first
