@@ -31,9 +31,11 @@ from swarmd.rpc.memory import Account
 from swarmd.rpc.methods import Bound
 from swarmd.rpc.peer import Metadata
 
-# A client can make gRPC log at will. Metadata that is no text is not worth a traceback.
+# A client can make gRPC log at will. Two cases are not worth a traceback: metadata that is not
+# text, and a connection that closes while a response is being sent.
+_IGNORED_MESSAGES = ("Invalid encoding", "ExecuteBatchError raised in core")
 _grpc_log = logging.getLogger("grpc._cython.cygrpc")
-_grpc_log.addFilter(lambda record: not str(record.msg).startswith("Invalid encoding"))
+_grpc_log.addFilter(lambda record: not str(record.msg).startswith(_IGNORED_MESSAGES))
 _grpc_log.addFilter(LogThrottle())
 
 # Size of an error text on the wire, where a letter beyond ASCII takes six bytes or more. A longer
