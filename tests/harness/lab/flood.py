@@ -16,6 +16,8 @@ from tests.harness.fakes import h2peer
 ROOT_CALL = "CA/GetRootCACertificate"
 LARGE_BYTES = 127 << 10
 CONNECT_SECONDS_MAX = 60.0
+_PING = h2peer.frame("PING", 0, bytes(8))
+_INITIAL_WINDOW_SIZE = 4  # the number of an HTTP/2 setting
 
 
 def client_hello() -> bytes:
@@ -26,8 +28,18 @@ def client_hello() -> bytes:
     return sent.read()
 
 
-def _calls(count: int, one: Callable[[int], bytes]) -> bytes:
-    return h2peer.HELLO + b"".join(one(2 * number + 1) for number in range(count))
+def _calls(count: int, one: Callable[[int], bytes], hello: bytes = h2peer.HELLO) -> bytes:
+    return hello + b"".join(one(2 * number + 1) for number in range(count))
+
+
+def _root_call(stream: int) -> bytes:
+    return h2peer.call(stream, ROOT_CALL)
+
+
+def _blocked_responses() -> bytes:
+    """A window of 0 keeps the responses in gRPC. So few would fit into the socket's buffer."""
+    hello = h2peer.HELLO + h2peer.settings((_INITIAL_WINDOW_SIZE, 0))
+    return _calls(Limits().anonymous.streams_max, _root_call, hello)
 
 
 def _unfinished(stream: int) -> bytes:
@@ -50,10 +62,12 @@ ATTACKS: dict[str, tuple[int, bool, Callable[[], bytes]]] = {
     "silent": (2500, False, bytes),
     "half handshakes": (2500, False, client_hello),
     "unfinished requests": (300, True, lambda: _calls(4, _unfinished)),
-    "unread responses": (300, True, lambda: _calls(800, lambda at: h2peer.call(at, ROOT_CALL))),
+    "unread responses": (300, True, lambda: _calls(800, _root_call)),
+    "unread responses within the frame limit": (300, True, _blocked_responses),
     "rapid reset": (300, True, lambda: _calls(800, _reset)),
     "resets within the frame limit": (300, True, lambda: _calls(20, _reset)),
-    "pings": (300, True, lambda: h2peer.HELLO + h2peer.frame("PING", 0, bytes(8)) * 10_000),
+    "pings": (300, True, lambda: h2peer.HELLO + _PING * 10_000),
+    "pings within the frame limit": (300, True, lambda: h2peer.HELLO + _PING * 60),
     "no text": (300, True, lambda: _calls(4, _not_text)),
 }
 
@@ -108,7 +122,7 @@ async def flood_with_calls(ip: str, port: int, seconds: float) -> int:
             with contextlib.suppress(OSError, EOFError):
                 reader, writer = await asyncio.open_connection(ip, port, ssl=context)
                 try:
-                    writer.write(_calls(limits.streams_max, lambda at: h2peer.call(at, ROOT_CALL)))
+                    writer.write(_calls(limits.streams_max, _root_call))
                     writer.write(h2peer.number("WINDOW_UPDATE", 0, 1 << 30))
                     stream = 2 * limits.streams_max + 1
                     while True:
