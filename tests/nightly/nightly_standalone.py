@@ -156,3 +156,23 @@ def test_a_udp_client_is_served_after_a_datagram_to_it_has_taken_the_bridge(lab:
         _, sender = server.recvfrom(1)
         server.sendto(b"reply", sender)
         assert (sender[0], client.recv(10)) == (outside.ip, b"reply")
+
+
+def wait_for_port(lab: Lab, port: int) -> None:
+    command = ["busybox", "timeout", "3", "busybox", "wget", "-qO-", f"{lab.manager.ip}:{port}"]
+    outside = lab.lan.host("outside")
+    wait_until(f"port {port} responds", lambda: outside.run(command, check=False).stdout)
+
+
+def test_a_container_of_a_committed_image_is_not_taken_for_the_original(lab: Lab) -> None:
+    docker, image = lab.manager.docker, "shop/committed:1"
+    docker("run", "-d", "--name=original", "--network=back", "--publish=8006:80", *SERVER)
+    docker("commit", "original", image)
+    docker("run", "-d", "--name=clone", "--stop-timeout=0", image)
+    assert docker("port", "clone").stdout == ""
+    docker("network", "connect", "back", "clone")
+    lab.engines["m"].docker("create", "--name=direct", image)
+    refused = docker("network", "connect", "back", "direct", check=False)
+    assert "of another container" in refused.stderr
+    assert docker("exec", "clone", "wget", "-qO-", "original").stdout
+    wait_for_port(lab, 8006)

@@ -25,6 +25,7 @@ from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import NotFound, SwarmError
 from swarmd.cluster.model.networks import (
     ATTACHMENT_LABEL,
+    REQUESTED_LABEL,
     container_names_warning,
     ipv6_problem,
     is_supported,
@@ -163,7 +164,7 @@ class ContainerAttacher:
                 if task := await self._attach_any(key, name, local or [], settings):
                     tasks[name] = task
             if not tasks:
-                yield None
+                yield await self._without_inherited_labels(body)
                 return
             primary = {"MacAddress": body.get("MacAddress")}
             macs = {
@@ -234,6 +235,12 @@ class ContainerAttacher:
         if info is None:
             raise not_found(f"No such container: {container}")
         key = standalone.key_of(info)
+        if (await self._find(key) or info)["Id"] != info["Id"]:
+            raise HTTPError(
+                HTTPStatus.CONFLICT,
+                f"{info['Name'][1:]} has the label {ATTACHMENT_LABEL} of another container: "
+                f"create it again with --label {ATTACHMENT_LABEL}= --label {REQUESTED_LABEL}=",
+            )
         async with self._changing(key):
             info = await self._inspect(info["Id"]) or info
             task = self._reusable(key, info, network, settings)
@@ -310,6 +317,18 @@ class ContainerAttacher:
                     self._mark(key)  # in case the client goes away now
                     with suppress(SwarmError, HTTPError):
                         await self._settle(key)
+
+    async def _without_inherited_labels(self, body: Json) -> Json | None:
+        """Return a request that clears swarmd's labels; None if the image does not have them.
+
+        `docker commit` copies them, so a new container would be taken for the committed one.
+        """
+        with suppress(HTTPError):  # the engine reports a missing image to the client
+            image = await self._calls().get(f"/images/{segment(str(body.get('Image')))}/json")
+            if ((image.get("Config") or {}).get("Labels") or {}).get(ATTACHMENT_LABEL):
+                cleared = {ATTACHMENT_LABEL: "", REQUESTED_LABEL: ""}
+                return body | {"Labels": (body.get("Labels") or {}) | cleared}
+        return None
 
     def _reusable(self, key: str, info: Json, network: str, settings: Json) -> api.Task | None:
         """Return the attachment that a container has to `network`, if it suits `settings`."""
