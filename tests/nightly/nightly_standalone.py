@@ -176,3 +176,24 @@ def test_a_container_of_a_committed_image_is_not_taken_for_the_original(lab: Lab
     assert "of another container" in refused.stderr
     assert docker("exec", "clone", "wget", "-qO-", "original").stdout
     wait_for_port(lab, 8006)
+
+
+@pytest.mark.parametrize(
+    ("network", "port", "steps"),
+    [
+        ("plain", 8007, ["connect back", "disconnect plain", "connect plain"]),
+        ("--internal closed", 8008, ["connect back", "connect own", "disconnect own"]),
+        ("zzzz", 8009, ["connect back", "disconnect back"]),  # it sorts after the overlay's copy
+    ],
+)
+def test_a_port_of_the_engine_responds_whichever_network_has_the_default_route(
+    lab: Lab, network: str, port: int, steps: list[str]
+) -> None:
+    docker, name = lab.manager.docker, network.rpartition(" ")[2]
+    docker("network", "create", *network.split())
+    docker("run", "-d", f"--name={name}", f"--network={name}", f"--publish={port}:80", *SERVER)
+    for step in steps:
+        docker("network", *step.split(), name)
+        wait_for_port(lab, port)
+    docker("restart", name)
+    wait_for_port(lab, port)

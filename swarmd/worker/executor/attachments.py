@@ -227,10 +227,13 @@ class ContainerAttacher:
         info = await self._inspect(container)
         if not standalone.swarm_targets(network, local):
             first = info["HostConfig"].get("NetworkMode") or "" if info else ""
-            if info is None or not original_of(first) or first in {n["Name"] for n in local}:
+            lacks_first = original_of(first) and first not in {n["Name"] for n in local}
+            if info is None or not (lacks_first or self._holds_engine_ports(info)):
                 return False
             add = partial(self._copies.add, info["Id"], LocalEndpoint(network, settings=settings))
-            await self._copies.with_first_copy(info, add)
+            async with self._changing(standalone.key_of(info)):
+                await self._release_engine_ports(info)
+                await self._copies.with_first_copy(info, add)
             return True
         if info is None:
             raise not_found(f"No such container: {container}")
@@ -275,6 +278,8 @@ class ContainerAttacher:
             return False
         key = standalone.key_of(info)
         async with self._changing(key):
+            if len(standalone.copies_of(info)) == 1:
+                await self._release_engine_ports(info)
             await self._copies.disconnect(info["Id"], standalone.copies_of(info)[network_id][0])
             self._update_warning(key, await self._inspect(info["Id"]))
         return True
@@ -329,6 +334,17 @@ class ContainerAttacher:
                 cleared = {ATTACHMENT_LABEL: "", REQUESTED_LABEL: ""}
                 return body | {"Labels": (body.get("Labels") or {}) | cleared}
         return None
+
+    def _holds_engine_ports(self, info: Json) -> bool:
+        """True if the network service publishes ports that the engine would publish in a bridge."""
+        config = self._endpoints.wanted.get(standalone.key_of(info))
+        return bool(config and config.ports and info["HostConfig"].get("PortBindings"))
+
+    async def _release_engine_ports(self, info: Json) -> None:
+        """Let the engine bind a container's ports. `_settle` takes them again if it does not."""
+        if self._holds_engine_ports(info):
+            config = self._endpoints.wanted[standalone.key_of(info)]
+            await self._endpoints.update(replace(config, ports=()))
 
     def _reusable(self, key: str, info: Json, network: str, settings: Json) -> api.Task | None:
         """Return the attachment that a container has to `network`, if it suits `settings`."""

@@ -165,9 +165,10 @@ def container_config(
     aliases = [info["Id"][:SHORT_ID_LENGTH], info["Config"].get("Hostname")]
     requested = _requested(info)
     # The engine has kept the ports of a container that was created without an overlay network.
-    ours_to_publish = alone or requested.get("PortBindings") != info["HostConfig"].get(
-        "PortBindings"
-    )
+    # However, it publishes them only while a bridge network has the default route.
+    engine_has_ports = requested.get("PortBindings") == info["HostConfig"].get("PortBindings")
+    is_unpublished = running and not any((info["NetworkSettings"].get("Ports") or {}).values())
+    ours_to_publish = alone or is_unpublished or not engine_has_ports
     publishes = ours_to_publish and (starting or info["State"].get("Running"))
     ports = tuple(_ports(info, requested)) if publishes else ()
     return replace(
