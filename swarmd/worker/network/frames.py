@@ -88,7 +88,8 @@ class FrameRules:
             device = self._layout.lower_device(network, subnet)
             # A container in several networks may ask in this one with its address in another.
             self._owners |= {f'"{device}" . {ip}': mac for ip, mac in owners.items()}
-            macs = {router}
+            lost = [address for address in overlay.lost if address in subnet.cidr]
+            macs = {router} | set(map(mac_of, lost)).difference(owners.values())
             for task in tasks:
                 for attachment in task.attachments:
                     if attachment.network.id == network.id and attachment.subnet.vni == subnet.vni:
@@ -98,13 +99,15 @@ class FrameRules:
                             self._gateway_macs[f'"{device}" . {mac}'] = secret
                             self._senders[f"{mac} . {secret}"] = router
                             self._senders[f"{mac} . {router}"] = _NOBODY
-            self._add_chains(device, router)
+            self._add_chains(device, router, lost)
             self.hairpins.update(_hairpins(device, subnet, macs))
 
-    def _add_chains(self, device: str, router: str) -> None:
+    def _add_chains(self, device: str, router: str, lost: Sequence[IPv4Address]) -> None:
         # Receivers go by `meta protocol`, which a raw socket can set apart from the frame's type.
         arp = "meta protocol arp"
         as_router = f"{arp} arp saddr ether {router}"
+        # These frames need no proof of their sender, because the router only rejects them.
+        to_router = f"ip daddr {{ {', '.join(map(str, lost))} }} ether daddr set {router}"
         self._chains[f"{device}-other"] = NftChain(
             (
                 "meta mark set 0",
@@ -122,6 +125,7 @@ class FrameRules:
                 f"meta protocol ip th sport 53 ip saddr {{ {', '.join(self._gateways)} }} "
                 f"meta mark != {self._key.resolver_mark} drop",
                 "meta mark set 0 ether daddr set ether saddr . ether daddr map @senders",
+                *([f"meta protocol ip {to_router}"] if lost else []),
             ),
             _ingress_hook(device),
         )

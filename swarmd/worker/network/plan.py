@@ -224,6 +224,9 @@ def _add_neighbours(state: KernelState, layout: Layout, overlay: Overlay) -> Non
         tunnels.add(Neighbour(tunnel, address, mac))
         hosts[tunnel, mac] = str(peer.record.host)
     tunnels.update(ForwardingEntry(tunnel, mac, host) for (tunnel, mac), host in hosts.items())
+    for lost in overlay.lost:  # a client whose ARP requests fail sends nothing to reject
+        if subnet := network.subnet_of(lost):
+            tunnels.add(Neighbour(layout.lower_device(network, subnet), str(lost), mac_of(lost)))
     for local in overlay.local.values():
         if network.ingress and not local.task.connected[0].network.ingress:
             continue

@@ -3,6 +3,9 @@
 Conntrack repeats its first decision for as long as a connection lasts, so such a connection would
 hang until TCP gives up. Without its entry, the next packet goes to another task or to the router,
 and either responds with a reset.
+
+A connection to a container's own address bypasses the router. If the container's host has failed,
+so that nothing closes the connection, its packets are led to the router, which rejects them.
 """
 
 from __future__ import annotations
@@ -14,6 +17,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import IPv4Address
 from itertools import compress
+
+from msgspec.structs import replace
 
 from swarmd.worker.network import listings
 from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
@@ -30,6 +35,9 @@ LINGER_SECONDS = 60.0
 # an upgrade. Its containers still run, so their connections are kept while its host responds.
 RESTART_SECONDS = 30.0
 RESPONSE_TIMEOUT_SECONDS = 0.5
+# How long packets to the containers of a failed host are rejected. That includes the first
+# keepalive probe of an idle connection, which Linux sends after two hours.
+LOST_SECONDS = 3 * 3600.0
 
 
 class ConnectionResets:
@@ -40,6 +48,7 @@ class ConnectionResets:
         # For each container's address: its host ("" for this one), and when it last had a record.
         self._containers: dict[IPv4Address, tuple[str, float]] = {}
         self._due: list[Connection] = []
+        self._lost_until: dict[IPv4Address, float] = {}
         self.destinations: dict[IPv4Address, float] = {}
         """The addresses that clients of reset connections may still send to, and until when."""
 
@@ -61,6 +70,9 @@ class ConnectionResets:
         gone = {ip for ip, (host, _) in lost.items() if host not in restarting}
         self._containers = present | {ip: lost[ip] for ip in lost.keys() - gone}
         self.destinations = {ip: end for ip, end in self.destinations.items() if end > now}
+        self._lost_until = {
+            ip: end for ip, end in self._lost_until.items() if end > now and ip not in present
+        } | {ip: now + LOST_SECONDS for ip in gone if lost[ip][0] in silent}
         if not gone:
             return
         try:
@@ -72,6 +84,16 @@ class ConnectionResets:
             self._due.append(connection)
             if connection.established:
                 self.destinations[IPv4Address(connection.destination[0])] = now + LINGER_SECONDS
+
+    def with_lost(self, overlay: Overlay) -> Overlay:
+        """Return `overlay` with the addresses that `find` has seen disappear with their host."""
+        if overlay.network.ingress or not self._lost_until:
+            return overlay
+        used = {overlay.balancer, *overlay.virtual_ips}
+        used |= {subnet.gateway for subnet in overlay.network.subnets}
+        used |= {record.virtual_ip for record in overlay.endpoints if record.virtual_ip}
+        unused = sorted(self._lost_until.keys() - used - self.destinations.keys())
+        return replace(overlay, lost=tuple(filter(overlay.network.subnet_of, unused)))
 
     async def reset(self) -> None:
         """Forget the connections that `find` has noted, and make their clients send a packet."""

@@ -341,9 +341,17 @@ def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> d
     ]
     gateways = _gateways(overlays)
     containers = _gateway_devices(overlays)
+    lost = [
+        f"{device} . {address}"
+        for overlay in overlays
+        for address in overlay.lost
+        for device in _gateway_devices([overlay])
+    ]
     forward = _chain(
         # The route is chosen, and the tunnel's own route in the host must not see the mark.
         "meta mark set 0",
+        _with("oifname . ip daddr {} meta l4proto 6 reject with tcp reset", lost),
+        _with("oifname . ip daddr {} reject with icmp type host-unreachable", lost),
         # A container could build its own VXLAN packet for any network and send it to a node.
         # Replies are no exception, because masquerading lets a container on that node send from the
         # VXLAN port.
