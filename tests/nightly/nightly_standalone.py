@@ -197,3 +197,22 @@ def test_a_port_of_the_engine_responds_whichever_network_has_the_default_route(
         wait_for_port(lab, port)
     docker("restart", name)
     wait_for_port(lab, port)
+
+
+def test_outside_names_are_looked_up_after_the_last_overlay_network(lab: Lab) -> None:
+    docker, outside = lab.manager.docker, lab.lan.host("outside")
+    lab.nodes["w"].docker("run", "-d", "--name=remote", "--network=back", *SERVER)
+    docker("run", "-d", "--name=asker", "--network=back", f"--dns={outside.ip}", *SERVER)
+    docker("network", "connect", "own", "asker")
+    with open_socket(outside.holder, outside.ip, socket.SOCK_DGRAM) as server:
+        server.settimeout(60)
+        server.bind((outside.ip, 53))
+        for command in (("network", "disconnect", "back"), ("restart",)):
+            docker(*command, "asker")
+            script = f"while sleep 1; do timeout 1 nslookup {command[0]}.test; done"
+            docker("exec", "-d", "asker", "sh", "-c", script)
+            wait_until("a query arrives", lambda name=command[0]: name.encode() in server.recv(512))
+    docker("network", "connect", "back", "asker")
+    fetch = ("exec", "asker", "timeout", "3", "wget", "-qO-", "remote")
+    wait_until("the overlay's names resolve", lambda: docker(*fetch, check=False).stdout)
+    docker("rm", "--force", "asker")

@@ -525,7 +525,8 @@ class ContainerAttacher:
     async def _redirect_dns(self, key: str, info: Json | None) -> None:
         """Redirect a container's DNS queries to the resolver, unless they already go there."""
         if info is None or key not in self._endpoints.wanted:
-            await self._dns.redirect(key, info, "")
+            script = await self._dns.fallback_script(info) if info and key in self.warnings else ""
+            await self._dns.redirect(key, info, script)
         elif applied := self._endpoints.applied(key):
             self._endpoints.note_exposed(key, info)
             await self._dns.redirect(key, info, redirect_script(*applied, info))

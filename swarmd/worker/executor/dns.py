@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from contextlib import suppress
 from http import HTTPStatus
-from ipaddress import IPv4Interface
+from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -16,13 +17,14 @@ from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.dialect import Dialect
 from swarmd.worker.executor.helper import HelperContainer
 from swarmd.worker.executor.networks import Json
-from swarmd.worker.executor.standalone import configured_gateways
+from swarmd.worker.executor.standalone import configured_gateways, requested_settings
 from swarmd.worker.network.protocol import RETURN_PORTS, TaskConfig, TaskResult
 from swarmd.worker.network.resolvconf import SEARCH_DOMAIN, ResolvConf
 
 log = logging.getLogger(__name__)
 
 RETRY_SECONDS = 300.0
+_SYSTEMD_RESOLV_CONF = "/run/systemd/resolve/resolv.conf"  # the servers behind 127.0.0.53
 _PRINT_RESOLV_CONF = 'while read -r line || [ "$line" ]; do echo "$line"; done </etc/resolv.conf'
 
 # The container can write its resolv.conf, so only its start is read, and only digits and dots are
@@ -257,6 +259,22 @@ class ContainerDns:
             self._asked = dialect
             return self._defaults
 
+    async def fallback_script(self, info: Json) -> str:
+        """Return the script for a container whose DNS server is a gateway that it has left; or "".
+
+        Its queries go to the first IPv4 server that it would have without swarmd. The rule has no
+        effect once the gateway is a neighbour again.
+        """
+        if not (gateways := configured_gateways(info)):
+            return ""
+        servers = requested_settings(info).get("Dns") or (await self.engine_defaults()).servers
+        for server in servers or (*_host_servers(), *_host_servers(_SYSTEMD_RESOLV_CONF)):
+            with suppress(ValueError):
+                if not (address := IPv4Address(server)).is_loopback:
+                    match = f"ip daddr {gateways[0]} rt ip nexthop != {gateways[0]} {_TO_PORT_53}"
+                    return f'nft "{_CHAINS}add rule ip swarmd ask {match} dnat to {address}"'
+        return ""
+
     async def redirect(self, key: str, info: Json | None, script: str) -> None:
         """Apply a `redirect_script` to the container whose inspection is `info`, if it runs.
 
@@ -300,8 +318,8 @@ class ContainerDns:
         return bool(info["State"].get("Running"))
 
 
-def _host_servers() -> tuple[str, ...]:
+def _host_servers(path: str = "/etc/resolv.conf") -> tuple[str, ...]:
     try:
-        return ResolvConf.parse(Path("/etc/resolv.conf").read_text(errors="replace")).servers
+        return ResolvConf.parse(Path(path).read_text(errors="replace")).servers
     except OSError:
         return ()

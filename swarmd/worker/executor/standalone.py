@@ -163,7 +163,7 @@ def container_config(
     }
     alone = ours >= set(info["NetworkSettings"].get("Networks") or ())
     aliases = [info["Id"][:SHORT_ID_LENGTH], info["Config"].get("Hostname")]
-    requested = _requested(info)
+    requested = requested_settings(info)
     # The engine has kept the ports of a container that was created without an overlay network.
     # However, it publishes them only while a bridge network has the default route.
     engine_has_ports = requested.get("PortBindings") == info["HostConfig"].get("PortBindings")
@@ -203,7 +203,7 @@ def _links(settings: Json) -> Iterator[tuple[str, str]]:
 def configured_gateways(info: Json) -> list[IPv4Address]:
     """Return the gateway that swarmd made the container's DNS server at its creation, if any."""
     servers = info["HostConfig"].get("Dns") or []
-    if servers == (_requested(info).get("Dns") or []):
+    if servers == (requested_settings(info).get("Dns") or []):
         return []
     with suppress(ValueError):
         return [IPv4Address(server) for server in servers]
@@ -221,7 +221,7 @@ def overlay_problem(info: Json) -> str:
     if has_overlay or not mode.startswith(OVERLAY_COPY_PREFIX):
         return ""
     lost = ["its DNS server"] if configured_gateways(info) else []
-    if _requested(info).get("PortBindings") and not info["HostConfig"].get("PortBindings"):
+    if requested_settings(info).get("PortBindings") and not info["HostConfig"].get("PortBindings"):
         lost.append("its published ports")
     if not lost:
         return ""
@@ -260,7 +260,7 @@ def find_copy(info: Json, reference: str) -> str | None:
     return next((network_id for network_id in copies if network_id.startswith(reference)), None)
 
 
-def _requested(info: Json) -> Json:
+def requested_settings(info: Json) -> Json:
     """Return the fields of the HostConfig as the user asked for them."""
     with suppress(ValueError, TypeError, KeyError):
         return dict(json.loads(info["Config"]["Labels"][REQUESTED_LABEL]))
