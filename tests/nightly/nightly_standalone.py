@@ -216,3 +216,13 @@ def test_outside_names_are_looked_up_after_the_last_overlay_network(lab: Lab) ->
     fetch = ("exec", "asker", "timeout", "3", "wget", "-qO-", "remote")
     wait_until("the overlay's names resolve", lambda: docker(*fetch, check=False).stdout)
     docker("rm", "--force", "asker")
+
+
+def test_a_task_fails_when_it_is_disconnected_from_a_network_of_its_engine(lab: Lab) -> None:
+    docker = lab.manager.docker
+    docker("network", "create", "--driver=bridge", "--scope=swarm", "per-node")
+    lab.service("cut", "--network=per-node", "--restart-condition=none", on="m")
+    lab.wait_running("cut")
+    docker("network", "disconnect", "per-node", lab.container("m", "cut"))
+    error = wait_until("it fails", lambda: lab.error_of("cut", "failed"), 120)
+    assert "is not connected to the network per-node" in error

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.cluster.model.extensions import stop_delay
-from swarmd.cluster.model.networks import is_predefined
+from swarmd.cluster.model.networks import is_overlay, is_predefined
 from swarmd.http.errors import HTTPError
 from swarmd.http.jsonclient import segment
 from swarmd.worker.executor.attachments import ContainerAttacher
@@ -28,6 +28,7 @@ from swarmd.worker.executor.networks import (
     with_options,
 )
 from swarmd.worker.executor.overlay import has_overlay, port_status, task_config
+from swarmd.worker.executor.standalone import copies_of
 from swarmd.worker.network.protocol import TaskConfig, TaskState
 from swarmd.worker.network.resolvconf import ResolvConf
 from swarmd.worker.network.sourceports import budget_problem, source_ports
@@ -93,10 +94,15 @@ class TaskNetworks:
                 log.warning("%s", error.message)
 
     def verify(self, task: api.Task, info: Json) -> None:
-        """Raise `TaskFailed` if the task's container runs without its addresses or MACs."""
+        """Raise `TaskFailed` if the container runs without its networks, addresses or MACs."""
         applied = self.endpoints.applied(task.id)
-        ending = max(task.desired_state, task.status.state) > RUNNING
-        if applied and not ending and (fault := interface_fault(info, applied[1].interfaces)):
+        if max(task.desired_state, task.status.state) > RUNNING or not info["State"].get("Running"):
+            return
+        for network in (attachment.network for attachment in task.networks):
+            if not (is_overlay(network) or is_predefined(network) or network.id in copies_of(info)):
+                name = network.spec.annotations.name
+                raise TaskFailed(f"the container is not connected to the network {name}")
+        if applied and (fault := interface_fault(info, applied[1].interfaces)):
             raise TaskFailed(fault)
 
     async def dns_for_creation(self, task: api.Task) -> ResolvConf | None:
