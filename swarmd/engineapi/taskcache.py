@@ -10,7 +10,8 @@ For a repeated list of 5,000 tasks, the cache saves about 90 % of the time of th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+import time
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeAlias
 
 from swarmd import api
@@ -18,9 +19,10 @@ from swarmd.engineapi.call import encode_item
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.task import task_json
 
-# Maximum number of stored texts, of about 1 KiB each. At the limit the half that was not used
-# recently is dropped.
-TEXTS_MAX = 20_000
+# The cache has a young and an old generation, and a text that is used moves to the young one. The
+# old generation is dropped when the young one is full, or when it has reached its maximum age.
+TEXTS_MAX = 20_000  # in both generations; a text has about 2 KiB
+GENERATION_SECONDS = 60.0
 
 # Tasks to convert before yielding to the event loop. They take about 10 ms.
 TASKS_PER_ITERATION = 200
@@ -31,7 +33,9 @@ _State: TypeAlias = tuple[str, int, int, int, tuple[int, int]]
 class TaskJsonCache:
     """A cache of JSON texts, for the tasks in the latest lists."""
 
-    def __init__(self) -> None:
+    def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
+        self._now = now
+        self._young_until = now() + GENERATION_SECONDS
         self._young: dict[_State, bytes] = {}
         self._old: dict[_State, bytes] = {}
 
@@ -59,6 +63,8 @@ class TaskJsonCache:
         return text
 
     def _keep(self, state: _State, text: bytes) -> None:
-        if len(self._young) >= TEXTS_MAX // 2:
+        now = self._now()
+        if len(self._young) >= TEXTS_MAX // 2 or now >= self._young_until:
             self._old, self._young = self._young, {}
+            self._young_until = now + GENERATION_SECONDS
         self._young[state] = text

@@ -50,3 +50,14 @@ def test_no_more_texts_are_kept_than_allowed(monkeypatch: pytest.MonkeyPatch) ->
         assert texts.each(a_task("asked for each time"), V41, {}) is common
     kept = [n for n in reversed(rare) if texts.each(a_task(f"t{n}"), V41, {}) is rare[n]]
     assert 0 < len(kept) < 10
+
+
+def test_texts_of_deleted_tasks_are_dropped_long_before_the_cache_is_full() -> None:
+    now = 0.0
+    texts = TaskJsonCache(lambda: now)
+    listed, deleted = (texts.each(a_task(id), V41, {}) for id in ("listed", "deleted"))
+    for number in range(2):
+        now += taskcache.GENERATION_SECONDS
+        texts.each(a_task(f"new{number}"), V41, {})
+        assert texts.each(a_task("listed"), V41, {}) is listed
+    assert texts.each(a_task("deleted"), V41, {}) is not deleted
