@@ -10,8 +10,7 @@ For a repeated list of 5,000 tasks, the cache saves about 90 % of the time of th
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, TypeAlias
 
 from swarmd import api
@@ -31,27 +30,30 @@ _State: TypeAlias = tuple[str, int, int, int, tuple[int, int]]
 
 
 class TaskJsonCache:
-    """A cache of JSON texts, for the tasks in the latest lists."""
+    """A cache of JSON texts, for the tasks in the latest lists. `now` is in monotonic seconds."""
 
-    def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
-        self._now = now
-        self._young_until = now() + GENERATION_SECONDS
+    def __init__(self) -> None:
+        self._young_until = 0.0
         self._young: dict[_State, bytes] = {}
         self._old: dict[_State, bytes] = {}
 
-    async def of(self, tasks: Iterable[api.Task], version: tuple[int, int]) -> Sequence[bytes]:
+    async def of(
+        self, tasks: Iterable[api.Task], version: tuple[int, int], now: float
+    ) -> Sequence[bytes]:
         """Return the tasks as a JSON array, in pieces, in the form of this API version."""
         shared: dict[Any, Json] = {}
         pieces = [b"["]
         for number, task in enumerate(tasks, 1):
             if number % TASKS_PER_ITERATION == 0:
                 await asyncio.sleep(0)
-            pieces += (self.each(task, version, shared), b",")
+            pieces += (self.each(task, version, shared, now), b",")
         if len(pieces) > 1:
             pieces.pop()  # the last comma
         return [*pieces, b"]\n"]
 
-    def each(self, task: api.Task, version: tuple[int, int], shared: dict[Any, Json]) -> bytes:
+    def each(
+        self, task: api.Task, version: tuple[int, int], shared: dict[Any, Json], now: float
+    ) -> bytes:
         """Return one task as JSON. `shared` is as for `task_json`."""
         meta = task.meta
         changed = meta.updated_at
@@ -59,11 +61,10 @@ class TaskJsonCache:
         text = self._young.get(state)
         if text is None:
             text = self._old.get(state) or encode_item(task_json(task, version, shared))
-            self._keep(state, text)
+            self._keep(state, text, now)
         return text
 
-    def _keep(self, state: _State, text: bytes) -> None:
-        now = self._now()
+    def _keep(self, state: _State, text: bytes, now: float) -> None:
         if len(self._young) >= TEXTS_MAX // 2 or now >= self._young_until:
             self._old, self._young = self._young, {}
             self._young_until = now + GENERATION_SECONDS

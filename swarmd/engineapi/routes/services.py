@@ -324,7 +324,8 @@ async def list_tasks(context: Context, call: RestCall) -> web.StreamResponse:
         # Tasks that only attach a single container to a network are not shown.
         asked.runtimes.extend(["container", ""])
     reply = await control.list_tasks(filters=asked)
-    return call.replies.encoded(await context.task_texts.of(reply.tasks, call.version))
+    pieces = await context.task_texts.of(reply.tasks, call.version, context.clock.monotonic())
+    return call.replies.encoded(pieces)
 
 
 async def get_task(context: Context, call: RestCall) -> web.StreamResponse:

@@ -135,9 +135,10 @@ async def _write(response: web.StreamResponse, lines: bytes) -> bool:
 
 def _lines(context: Context, changes: Sequence[TaskChange], version: tuple[int, int]) -> bytes:
     shared: dict[Any, Json] = {}
+    now = context.clock.monotonic()
     return b"".join(
         b'{"Action":"%b","Task":%b}\n'
-        % (change.action.encode(), context.task_texts.each(change.task, version, shared))
+        % (change.action.encode(), context.task_texts.each(change.task, version, shared, now))
         for change in changes
     )
 
