@@ -25,6 +25,7 @@ def lab() -> Iterator[Lab]:
         made.node("w")
         label = "--label=swarmd.container-domains=other.test, Shop.Test"
         made.manager.docker("network", "create", "--driver=overlay", "--attachable", label, "back")
+        made.manager.docker("network", "create", "--scope=swarm", "--attachable", "swarm-bridge")
         made.manager.docker("network", "create", "own")
         yield made
 
@@ -184,6 +185,7 @@ def test_a_container_of_a_committed_image_is_not_taken_for_the_original(lab: Lab
         ("plain", 8007, ["connect back", "disconnect plain", "connect plain"]),
         ("--internal closed", 8008, ["connect back", "connect own", "disconnect own"]),
         ("zzzz", 8009, ["connect back", "disconnect back"]),  # it sorts after the overlay's copy
+        ("first", 8010, ["connect back", "disconnect first", "connect swarm-bridge"]),
     ],
 )
 def test_a_port_of_the_engine_responds_whichever_network_has_the_default_route(

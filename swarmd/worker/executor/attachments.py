@@ -258,6 +258,8 @@ class ContainerAttacher:
             macs = {network_id: standalone.own_mac(settings)}
             found = await self._require(key, [*others, task], info, macs)
             endpoint = standalone.with_user_settings(found[network_id], settings)
+            if endpoint.interface is None:
+                await self._release_engine_ports(info)
             await self._copies.start(info, [endpoint], partial(asyncio.sleep, 0))
             for former in self._of(key):
                 if former is not task and _network_id(former) == network_id:
