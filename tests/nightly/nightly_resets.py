@@ -38,7 +38,7 @@ def test_direct_connections_are_reset_until_the_address_is_used_again() -> None:
 
         wait_until("the task responds", lambda: all_reach("old"), 90)
         streams = [
-            stack.enter_context(open_socket(client, socket.SOCK_STREAM, 30))
+            stack.enter_context(open_socket(client, socket.SOCK_STREAM, 90))
             for client in clients.values()
         ]
         for stream in streams:
@@ -55,3 +55,21 @@ def test_direct_connections_are_reset_until_the_address_is_used_again() -> None:
         spare.start(task("new", at(WIDE, SERVER)))
         wait_until("the address leads to the new task", lambda: all_reach("new"), 90)
         assert near.status().problems == ()
+
+
+def test_direct_connections_survive_a_short_partition() -> None:
+    with service_lab(INGRESS, WIDE) as lab:
+        near, far = lab.add_nodes("near", "far")
+        far.start(task("server", at(WIDE, SERVER)))
+        client = near.start(task("client", at(WIDE, "10.0.4.50")))
+        wait_until("the task responds", lambda: who(client, SERVER) == "server", 90)
+        with open_socket(client, socket.SOCK_STREAM, 90) as stream:
+            stream.connect((SERVER, PORT))
+            far.host.unplug()
+            wait_until("its record is gone", lambda: SERVER not in near.in_router("ip neigh"), 90)
+            stream.settimeout(2)
+            with pytest.raises(TimeoutError):
+                exchange(stream)
+            far.host.plug()
+            stream.settimeout(90)
+            assert stream.recv(100).startswith(b"server")

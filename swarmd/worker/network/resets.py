@@ -38,6 +38,9 @@ RESPONSE_TIMEOUT_SECONDS = 0.5
 # How long packets to the containers of a failed host are rejected. That includes the first
 # keepalive probe of an idle connection, which Linux sends after two hours.
 LOST_SECONDS = 3 * 3600.0
+# The rejection begins this long after the records have disappeared. Gossip drops a host sooner than
+# the managers replace its tasks, and a direct connection should survive a short partition.
+PARTITION_SECONDS = 15.0
 
 
 class ConnectionResets:
@@ -48,7 +51,7 @@ class ConnectionResets:
         # For each container's address: its host ("" for this one), and when it last had a record.
         self._containers: dict[IPv4Address, tuple[str, float]] = {}
         self._due: list[Connection] = []
-        self._lost_until: dict[IPv4Address, float] = {}
+        self._lost_since: dict[IPv4Address, float] = {}
         self.destinations: dict[IPv4Address, float] = {}
         """The addresses that clients of reset connections may still send to, and until when."""
 
@@ -70,9 +73,11 @@ class ConnectionResets:
         gone = {ip for ip, (host, _) in lost.items() if host not in restarting}
         self._containers = present | {ip: lost[ip] for ip in lost.keys() - gone}
         self.destinations = {ip: end for ip, end in self.destinations.items() if end > now}
-        self._lost_until = {
-            ip: end for ip, end in self._lost_until.items() if end > now and ip not in present
-        } | {ip: now + LOST_SECONDS for ip in gone if lost[ip][0] in silent}
+        self._lost_since = {
+            ip: since
+            for ip, since in self._lost_since.items()
+            if now < since + LOST_SECONDS and ip not in present
+        } | {ip: now for ip in gone if lost[ip][0] in silent}
         if not gone:
             return
         try:
@@ -85,14 +90,15 @@ class ConnectionResets:
             if connection.established:
                 self.destinations[IPv4Address(connection.destination[0])] = now + LINGER_SECONDS
 
-    def with_lost(self, overlay: Overlay) -> Overlay:
+    def with_lost(self, overlay: Overlay, now: float) -> Overlay:
         """Return `overlay` with the addresses that `find` has seen disappear with their host."""
-        if overlay.network.ingress or not self._lost_until:
+        lost = {ip for ip, since in self._lost_since.items() if now >= since + PARTITION_SECONDS}
+        if overlay.network.ingress or not lost:
             return overlay
         used = {overlay.balancer, *overlay.virtual_ips}
         used |= {subnet.gateway for subnet in overlay.network.subnets}
         used |= {record.virtual_ip for record in overlay.endpoints if record.virtual_ip}
-        unused = sorted(self._lost_until.keys() - used - self.destinations.keys())
+        unused = sorted(lost - used - self.destinations.keys())
         return replace(overlay, lost=tuple(filter(overlay.network.subnet_of, unused)))
 
     async def reset(self) -> None:

@@ -389,7 +389,7 @@ class NetworkService:
         self._ports.reserve_for(node)
         ports = await self._hold_ports(published_ports(overlays, tasks), tasks)
         await self._resets.find(overlays, node.gossip_port, began)
-        overlays = [self._resets.with_lost(overlay) for overlay in overlays]
+        overlays = [self._resets.with_lost(overlay, began) for overlay in overlays]
         host, former = self._kernel.facts, tuple(self._resets.destinations)
         numbers = bound_numbers(ports, self.config.bound_numbers)
         self.config.put_bound_numbers(self.config.bound_numbers | numbers)
