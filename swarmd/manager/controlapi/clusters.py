@@ -16,13 +16,8 @@ from swarmd.manager.controlapi.objects import ObjectCalls, find, require_fields
 from swarmd.manager.controlapi.validate_cluster import check_cluster_spec
 
 UNLOCK_KEY_BYTES = 32
-# Maximum attempts of an update that has to ask an external CA first, if the cluster changes
-# meanwhile. After the last one the update fails.
-ATTEMPTS_MAX = 5
-
-
-class _ClusterChanged(Exception):
-    """The cluster object changed while its new root CA was computed: compute the CA again."""
+# How many versions of the cluster that clients have read are kept, to check their updates against.
+SHOWN_VERSIONS_MAX = 32
 
 
 class ClusterCalls(ObjectCalls):
@@ -31,6 +26,7 @@ class ClusterCalls(ObjectCalls):
     def __init__(self, needs: ControlDeps) -> None:
         super().__init__(needs)
         self._root_check = RootCheck()
+        self._shown: dict[int, api.Cluster] = {}  # the `_settings` by version
 
     async def get_cluster(
         self, request: api.GetClusterRequest, peer: object
@@ -38,7 +34,7 @@ class ClusterCalls(ObjectCalls):
         """Return one cluster without its keys."""
         require_fields(request, "cluster_id")
         response = api.GetClusterResponse()
-        redact.copy_cluster(self.find(api.Cluster, request.cluster_id), response.cluster)
+        self._show(self.find(api.Cluster, request.cluster_id), response.cluster)
         return response
 
     async def list_clusters(
@@ -47,7 +43,7 @@ class ClusterCalls(ObjectCalls):
         """Return all clusters that match, without their keys. There is only one, named default."""
         response = api.ListClustersResponse()
         for cluster in self.matching(api.Cluster, request.filters):
-            redact.copy_cluster(cluster, response.clusters.add())
+            self._show(cluster, response.clusters.add())
         return response
 
     async def update_cluster(
@@ -55,31 +51,44 @@ class ClusterCalls(ObjectCalls):
     ) -> api.UpdateClusterResponse:
         """Replace the spec; rotate tokens, unlock key and root CA as requested.
 
-        The new root CA is computed before the transaction, because external CAs may have to be
-        asked. The transaction checks that the cluster has not changed since, and raises `Conflict`
-        otherwise.
+        Raises `Conflict` if one of these settings has changed since the caller read the cluster.
+        Unlike in SwarmKit, other changes are no conflict. The leader itself writes new network keys
+        three times after each `node rm`, which is when operators rotate the join tokens.
         """
         require_fields(request, "cluster_id", "cluster_version", "spec")
         check_cluster_spec(request.spec)
-        for _ in range(ATTEMPTS_MAX):
-            cluster = self.find(api.Cluster, request.cluster_id)
-            seen = cluster.meta.version.index
-            root_ca = await self._root_ca(cluster, request.spec)
+        current = self.find(api.Cluster, request.cluster_id)
+        version = request.cluster_version.index
+        settings = _settings(current)
+        is_up_to_date = (
+            version == current.meta.version.index or self._shown.get(version) == settings
+        )
+        # This may call external CAs, so it cannot be part of the transaction.
+        root_ca = await self._root_ca(current, request.spec)
 
-            def change(
-                tx: Transaction, seen: int = seen, root_ca: api.RootCA = root_ca
-            ) -> api.Cluster:
-                return self._updated(tx, request, seen, root_ca)
+        def change(tx: Transaction) -> api.Cluster:
+            stored = find(tx, api.Cluster, request.cluster_id)
+            if not is_up_to_date or _settings(stored) != settings:
+                raise Conflict
+            cluster = edit(stored)
+            cluster.spec.CopyFrom(request.spec)
+            cluster.root_ca.CopyFrom(root_ca)
+            self._rotate_tokens(cluster, stored.root_ca.ca_cert, request.rotation)
+            self._set_unlock_keys(cluster, request.rotation.manager_unlock_key)
+            return tx.update(cluster)
 
-            try:
-                with self.needs.asking(request.cluster_id, peer):
-                    updated = await self.needs.committer.update(change)
-            except _ClusterChanged:
-                continue
-            response = api.UpdateClusterResponse()
-            redact.copy_cluster(updated, response.cluster)
-            return response
-        raise Conflict
+        with self.needs.asking(request.cluster_id, peer):
+            updated = await self.needs.committer.update(change)
+        response = api.UpdateClusterResponse()
+        self._show(updated, response.cluster)
+        return response
+
+    def _show(self, stored: api.Cluster, shown: api.Cluster) -> None:
+        """Fill `shown` for a client, and remember which settings this version had."""
+        redact.copy_cluster(stored, shown)
+        self._shown[stored.meta.version.index] = _settings(stored)
+        if len(self._shown) > SHOWN_VERSIONS_MAX:
+            del self._shown[min(self._shown)]
 
     async def _root_ca(self, cluster: api.Cluster, spec: api.ClusterSpec) -> api.RootCA:
         now = self.needs.clock.now()
@@ -90,25 +99,6 @@ class ClusterCalls(ObjectCalls):
         return await start_root_rotation(
             cluster, spec, now, self.needs.entropy, self.needs.external_cas
         )
-
-    def _updated(
-        self,
-        tx: Transaction,
-        request: api.UpdateClusterRequest,
-        seen: int,
-        root_ca: api.RootCA,
-    ) -> api.Cluster:
-        stored = find(tx, api.Cluster, request.cluster_id)
-        if stored.meta.version.index != request.cluster_version.index:
-            raise Conflict
-        if stored.meta.version.index != seen:
-            raise _ClusterChanged
-        cluster = edit(stored)
-        cluster.spec.CopyFrom(request.spec)
-        cluster.root_ca.CopyFrom(root_ca)
-        self._rotate_tokens(cluster, stored.root_ca.ca_cert, request.rotation)
-        self._set_unlock_keys(cluster, request.rotation.manager_unlock_key)
-        return tx.update(cluster)
 
     def _rotate_tokens(
         self, cluster: api.Cluster, root_pem: bytes, rotation: api.KeyRotation
@@ -140,3 +130,8 @@ class ClusterCalls(ObjectCalls):
 
     def _unlock_key(self) -> bytes:
         return self.needs.entropy.token(UNLOCK_KEY_BYTES)
+
+
+def _settings(cluster: api.Cluster) -> api.Cluster:
+    """Return a copy of the cluster with only those fields that `update_cluster` writes."""
+    return api.Cluster(spec=cluster.spec, root_ca=cluster.root_ca, unlock_keys=cluster.unlock_keys)

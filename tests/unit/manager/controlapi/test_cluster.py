@@ -5,14 +5,17 @@ See docs/reference/behaviour.md#errors-of-cluster-specs.
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from google.protobuf.duration_pb2 import Duration
 
 from swarmd import api
-from swarmd.base.errors import Code, Conflict, SwarmError
+from swarmd.base.errors import Conflict, SwarmError
 from swarmd.cluster.ca.root import new_root
 from swarmd.cluster.ca.tokens import parse_token
 from swarmd.cluster.model.names import MANAGER_KEYS
+from swarmd.cluster.store import edit
 from tests.harness.manager.controlapi import PEER, ControlHarness, a_cluster, told
 
 
@@ -315,42 +318,72 @@ async def test_an_unreadable_root_is_an_internal_error() -> None:
     )
 
 
-async def test_cluster_that_moves_meanwhile_is_looked_at_again() -> None:
-    """The caller's version does not match at first, but it does at commit time."""
-    harness = ControlHarness()
-    a_cluster(harness)
-    message = request(harness)
-    message.rotation.worker_join_token = True
-    looks = 0
-
-    def touch() -> None:
-        nonlocal looks
-        looks += 1
-        if looks == 1:
-            cluster = api.Cluster()
-            cluster.CopyFrom(harness.there(api.Cluster, "cluster1"))
-            cluster.encryption_key_lamport_clock += 1
-            harness.committer.write(lambda tx: tx.update(cluster))
-            message.cluster_version.CopyFrom(harness.version(cluster))
-
-    harness.committer.before = touch
-    await harness.control.update_cluster(message, PEER)
-    assert looks == 2
+async def request_after_reading(harness: ControlHarness) -> api.UpdateClusterRequest:
+    """Read the cluster as the docker CLI does, and return a request to rotate the worker token."""
+    (shown,) = (await harness.control.list_clusters(api.ListClustersRequest(), PEER)).clusters
+    return api.UpdateClusterRequest(
+        cluster_id=shown.id,
+        cluster_version=shown.meta.version,
+        spec=shown.spec,
+        rotation=api.KeyRotation(worker_join_token=True),
+    )
 
 
-async def test_cluster_that_never_rests_ends_in_a_conflict() -> None:
-    harness = ControlHarness()
-    a_cluster(harness)
-    message = request(harness)
+def write_meanwhile(harness: ControlHarness, fields: dict[str, Any], moment: str) -> None:
+    """Merge `fields` into the stored cluster, now or just before the next transaction."""
 
-    def touch() -> None:
-        cluster = api.Cluster()
-        cluster.CopyFrom(harness.there(api.Cluster, "cluster1"))
-        cluster.encryption_key_lamport_clock += 1
+    def write() -> None:
+        cluster = edit(harness.there(api.Cluster, "cluster1"))
+        cluster.MergeFrom(api.Cluster(**fields))
         harness.committer.write(lambda tx: tx.update(cluster))
-        message.cluster_version.CopyFrom(harness.version(cluster))
 
-    harness.committer.before = touch
-    with pytest.raises(Conflict) as caught:
-        await harness.control.update_cluster(message, PEER)
-    assert caught.value.code is Code.UNKNOWN
+    if moment == "before the call":
+        write()
+    else:
+        harness.committer.before = write
+
+
+AT_BOTH_MOMENTS = pytest.mark.parametrize("moment", ["before the call", "during the call"])
+
+
+@AT_BOTH_MOMENTS
+async def test_new_network_keys_and_removed_nodes_are_no_conflict(moment: str) -> None:
+    harness = ControlHarness()
+    before = a_cluster(harness)
+    message = await request_after_reading(harness)
+    fields = {
+        "network_bootstrap_keys": [{"key": b"new"}],
+        "blacklisted_certificates": {"removed": api.BlacklistedCertificate()},
+    }
+    write_meanwhile(harness, fields, moment)
+    await update(harness, message)
+    stored = harness.there(api.Cluster, "cluster1")
+    assert stored.root_ca.join_tokens.worker != before.root_ca.join_tokens.worker
+    assert stored.network_bootstrap_keys[-1].key == b"new"
+    assert "removed" in stored.blacklisted_certificates
+
+
+@AT_BOTH_MOMENTS
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"spec": {"orchestration": {"task_history_retention_limit": 9}}},
+        {"root_ca": {"join_tokens": {"manager": "another"}}},
+        {"unlock_keys": [{"subsystem": MANAGER_KEYS, "key": b"another"}]},
+    ],
+)
+async def test_changed_settings_are_a_conflict(fields: dict[str, Any], moment: str) -> None:
+    harness = ControlHarness()
+    a_cluster(harness)
+    message = await request_after_reading(harness)
+    write_meanwhile(harness, fields, moment)
+    with pytest.raises(Conflict):
+        await update(harness, message)
+
+
+async def test_a_version_that_another_leader_showed_must_be_the_latest() -> None:
+    harness = ControlHarness()
+    a_cluster(harness)
+    message = request(harness)
+    write_meanwhile(harness, {"encryption_key_lamport_clock": 78}, "before the call")
+    assert await refused(harness, message) == ("UNKNOWN", "update out of sequence")
