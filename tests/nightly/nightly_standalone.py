@@ -25,7 +25,9 @@ def lab() -> Iterator[Lab]:
         made.node("w")
         label = "--label=swarmd.container-domains=other.test, Shop.Test"
         made.manager.docker("network", "create", "--driver=overlay", "--attachable", label, "back")
-        made.manager.docker("network", "create", "--scope=swarm", "--attachable", "swarm-bridge")
+        create_bridge = ("network", "create", "--scope=swarm", "--attachable")
+        made.manager.docker(*create_bridge, "swarm-bridge")
+        made.manager.docker(*create_bridge, "--internal", "swarm-closed")
         made.manager.docker("network", "create", "own")
         yield made
 
@@ -186,6 +188,8 @@ def test_a_container_of_a_committed_image_is_not_taken_for_the_original(lab: Lab
         ("--internal closed", 8008, ["connect back", "connect own", "disconnect own"]),
         ("zzzz", 8009, ["connect back", "disconnect back"]),  # it sorts after the overlay's copy
         ("first", 8010, ["connect back", "disconnect first", "connect swarm-bridge"]),
+        ("zzzy", 8011, ["connect back", "connect swarm-closed", "disconnect back"]),
+        ("zzzx", 8012, ["connect back", "connect swarm-bridge", "disconnect back"]),
     ],
 )
 def test_a_port_of_the_engine_responds_whichever_network_has_the_default_route(

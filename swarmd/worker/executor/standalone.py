@@ -98,6 +98,11 @@ def copies_of(info: Json) -> dict[str, tuple[str, Json]]:
     }
 
 
+def overlays_of(info: Json) -> set[str]:
+    """Return the ids of the swarm's overlay networks to which a container is connected."""
+    return {id for id, (copy, _) in copies_of(info).items() if copy.startswith(OVERLAY_COPY_PREFIX)}
+
+
 def address_of(settings: Json) -> str:
     """Return the IPv4 address of an endpoint, also while its container is stopped; or ""."""
     return next(iter(static_addresses(settings)), settings.get("IPAddress") or "")
@@ -217,8 +222,7 @@ def overlay_problem(info: Json) -> str:
     network, and the engine cannot take them over later.
     """
     mode = str(info["HostConfig"].get("NetworkMode") or "")
-    has_overlay = any(copy.startswith(OVERLAY_COPY_PREFIX) for copy, _ in copies_of(info).values())
-    if has_overlay or not mode.startswith(OVERLAY_COPY_PREFIX):
+    if overlays_of(info) or not mode.startswith(OVERLAY_COPY_PREFIX):
         return ""
     lost = ["its DNS server"] if configured_gateways(info) else []
     if requested_settings(info).get("PortBindings") and not info["HostConfig"].get("PortBindings"):
