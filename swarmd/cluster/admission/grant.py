@@ -108,7 +108,7 @@ JOIN_TOKENS = ResourceKind(
     _decode,
     _encode,
     description=(
-        "Join tokens of swarmd that expire. Stock managers keep them, but admit no node with one."
+        "Join tokens of swarmd that expire. Docker Engine keeps them, but admits no node with one."
     ),
 )
 """The grants by `resource_name`. A manager that checks them has this name in its Health service."""

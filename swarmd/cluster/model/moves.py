@@ -198,7 +198,7 @@ REBALANCES = ResourceKind(
     "swarmd.rebalance",
     msgspec.json.Decoder(Rebalance).decode,
     prefix="swarmd.rebalance.",
-    description="Rebalances of services by swarmd. Stock managers keep them, but move no task.",
+    description="Rebalances of services by swarmd. Docker Engine keeps them, but moves no task.",
 )
 """The rebalances by service id. A leader that moves tasks has this name in its Health service."""
 
