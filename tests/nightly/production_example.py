@@ -246,7 +246,7 @@ def test_the_page_sets_up_a_shop_whose_releases_lose_no_request(reader: Reader) 
         assert release_of(lab) == second
         print("requests after the bad release:", Counter(statuses))
 
-        assert "Welcome!" in reader.follow("The way back")
+        assert "Welcome!" in reader.follow("Rolling back")
         assert release_of(lab) == first
         print("requests after the rollback:", Counter(statuses))
 
