@@ -15,7 +15,6 @@ from msgspec import Struct, field
 
 from swarmd.cluster.ca.errors import InvalidPEM
 
-CERTIFICATE = "CERTIFICATE"
 _LINE_LENGTH = 64
 _BEGIN, _END, _TAIL = b"-----BEGIN ", b"-----END ", b"-----"
 

@@ -109,7 +109,6 @@ class Agent:
         self._connect = connect
         self._describe = describe
         self._host = host
-        self._clock = clock
         self._entropy = entropy
         self._root = trusted_root
         self._node: api.Node | None = None

@@ -8,7 +8,6 @@ the command. Output is read only as fast as the leader accepts it.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import AsyncIterator
 
@@ -19,8 +18,6 @@ from swarmd.rpc.peer import RpcClient
 from swarmd.worker.agent.session import opened
 from swarmd.worker.agent.worker import Worker
 from swarmd.worker.executor.base import Process
-
-log = logging.getLogger(__name__)
 
 STDIN_WINDOW_BYTES = 1 << 20
 OUTPUT_BYTES_MAX = 128 << 10

@@ -75,7 +75,6 @@ class ContainerAttacher:
         copies: NetworkCopies,
         dns: ContainerDns,
     ) -> None:
-        self._engine = engine
         self._calls = engine.calls
         self._endpoints = endpoints
         self._copies = copies
