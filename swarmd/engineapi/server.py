@@ -86,9 +86,11 @@ class APIServer:
                 stack.callback(served.close)
             for listen in self._tcp:
                 tls = ListenerTLS(listen, context.backend, context.clock, context.interfaces)
-                each = max(1, most // 2)
+                per_address = max(1, most // 2)
                 where = {"host": listen.host, "port": listen.port, "backlog": BACKLOG_MAX}
-                server = await listen_mutual(stack, web_server, tls.context, most, each, **where)
+                server = await listen_mutual(
+                    stack, web_server, tls.context, most, per_address, **where
+                )
                 tls.port = server.sockets[0].getsockname()[1]
                 context.listeners.append(tls)
                 self.ports.append(tls.port)

@@ -53,9 +53,9 @@ def evidence(task: api.Task, tasks_there: Sequence[api.Task]) -> list[api.Task]:
     return found
 
 
-def is_same_series(one: api.Task, other: api.Task) -> bool:
+def is_same_series(task: api.Task, other: api.Task) -> bool:
     """True for tasks of the same spec and the same run of a job. Each series counts anew."""
-    return one.spec_version == other.spec_version and one.job_iteration == other.job_iteration
+    return task.spec_version == other.spec_version and task.job_iteration == other.job_iteration
 
 
 def _restarts(task: api.Task, tasks_there: Sequence[api.Task]) -> Counter[int]:

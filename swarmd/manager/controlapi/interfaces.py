@@ -36,9 +36,9 @@ class ControlDeps(Struct, frozen=True):
     asking: Asking = not_recorded
 
 
-def listed(words: Sequence[str], one: str) -> tuple[str, str]:
-    """Return the noun `one` (plural unless there is one word), and the words joined by commas."""
-    return (one if len(words) == 1 else one + "s"), ", ".join(words)
+def listed(words: Sequence[str], noun: str) -> tuple[str, str]:
+    """Return `noun` (plural unless there is one word), and the words joined by commas."""
+    return (noun if len(words) == 1 else noun + "s"), ", ".join(words)
 
 
 NAME_CONFLICT = "name conflicts with an existing object"

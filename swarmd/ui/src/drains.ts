@@ -19,7 +19,7 @@ const STATES: Readonly<Record<string, readonly [Tone, string]>> = {
 
 const poll = new Poll(({ swarm }, response) => {
   const found = items(response ?? {}, "Drains").map((json) => drain(json, swarm.drains));
-  swarm.drains = new Map(found.map((one) => [one.node, one]));
+  swarm.drains = new Map(found.map((drain) => [drain.node, drain]));
   return PAUSE_MILLISECONDS;
 });
 

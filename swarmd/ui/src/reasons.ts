@@ -86,17 +86,17 @@ function givenUp(all: readonly Task[][], service: Service): Case[] {
 }
 
 function examine(newest: readonly Task[], service: Service, now: number): Case[] {
-  const task = newest.find((one) => isWanted(one) && !hasEnded(one)) ?? newest.find(isWanted);
+  const task = newest.find((candidate) => isWanted(candidate) && !hasEnded(candidate)) ?? newest.find(isWanted);
   if (!task || task.state === "complete") return [];
   const changed = service.updated;
   // Outside of jobs, a task that ends with exit code 0 and is replaced has failed, too.
-  const hasFailed = (one: Task): boolean =>
-    isBroken(one) || (one.state === "complete" && !service.mode.endsWith("job") && one.since > changed);
-  const failures = newest.filter((one) => hasFailed(one) && now - one.since < RECENT);
+  const hasFailed = (candidate: Task): boolean =>
+    isBroken(candidate) || (candidate.state === "complete" && !service.mode.endsWith("job") && candidate.since > changed);
+  const failures = newest.filter((candidate) => hasFailed(candidate) && now - candidate.since < RECENT);
   const failed = newest.find(hasFailed) ?? null;
   if (task.state === "running") {
     // Failures from before a change of the service may be mended by it.
-    const isUnmended = failures.some((one) => one.image === task.image && one.since > changed);
+    const isUnmended = failures.some((failure) => failure.image === task.image && failure.since > changed);
     if (!isUnmended || now - task.since > RECENT / 10) return [];
   }
   if (!isBroken(task) && failures.length === 0 && now - task.created < PATIENCE) return [];
@@ -169,7 +169,7 @@ export interface Group {
 
 /** Group cases by their reason, the most frequent first. */
 export function grouped(cases: readonly Case[]): Group[] {
-  const groups = [...Map.groupBy(cases, (one) => one.reason)].map(([text, own]) => ({ reason: text, cases: own }));
+  const groups = [...Map.groupBy(cases, (slot) => slot.reason)].map(([text, own]) => ({ reason: text, cases: own }));
   return groups.sort((a, b) => b.cases.length - a.cases.length);
 }
 

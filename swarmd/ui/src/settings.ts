@@ -44,7 +44,7 @@ function entry(name: string, item: Json, network: NetworkName): string {
     }
     case "Mounts": {
       const { Source, Target, Type, ReadOnly, ...options } = item;
-      const words = [Type, ReadOnly && "read-only", ...Object.values(options).map((one) => setting("", one, network))];
+      const words = [Type, ReadOnly && "read-only", ...Object.values(options).map((option) => setting("", option, network))];
       return `${Source ? `${Source} at ` : ""}${Target} (${words.filter(Boolean).join(", ")})`;
     }
     case "Ports":
@@ -78,7 +78,7 @@ export function stackSettings(spec: Json, network: NetworkName): [string, string
   const template = sub(spec, "TaskTemplate");
   const labels = sub(sub(template, "ContainerSpec"), "Labels");
   const awaited = text(sub(spec, "Labels"), "swarmd.depends-on").split(",").filter(Boolean);
-  const conditions = awaited.map((one) => one.split(":")).map(([name, goal]) => `${name} ${GOALS[goal ?? ""] ?? "has started"}`);
+  const conditions = awaited.map((dependency) => dependency.split(":")).map(([name, goal]) => `${name} ${GOALS[goal ?? ""] ?? "has started"}`);
   // Old clients name networks outside of the template.
   const networks = items(items(template, "Networks").length > 0 ? template : spec, "Networks");
   return [

@@ -43,7 +43,7 @@ export function followUsage(app: App, service = ""): void {
 export function totalUsage(swarm: Swarm, objects: readonly { readonly id: string }[]): Usage | undefined {
   const found = objects.flatMap(({ id }) => swarm.usage.get(id) ?? []);
   if (found.length === 0) return undefined;
-  return found.reduce((sum, one) => ({ cpus: sum.cpus + one.cpus, memory: sum.memory + one.memory }));
+  return found.reduce((sum, usage) => ({ cpus: sum.cpus + usage.cpus, memory: sum.memory + usage.memory }));
 }
 
 /** Show processors and memory, each with a bar for its use and a hatched one for its reservations. */

@@ -54,9 +54,9 @@ function card(app: App, { service, cases, summary }: Trouble): Described {
 }
 
 function reasonOf(app: App, service: string, { reason, cases }: Group): Described {
-  const failures = cases.reduce((sum, one) => sum + one.failures, 0);
-  const last = cases.reduce((latest, one) => Math.max(latest, one.failed?.since ?? 0), 0);
-  const hasLog = cases.some((one) => one.failed?.state === "failed");
+  const failures = cases.reduce((sum, slot) => sum + slot.failures, 0);
+  const last = cases.reduce((latest, slot) => Math.max(latest, slot.failed?.since ?? 0), 0);
+  const hasLog = cases.some((slot) => slot.failed?.state === "failed");
   return h(
     "div.reason",
     { key: reason },
@@ -85,7 +85,7 @@ function affected(app: App, cases: readonly Case[]): string {
 }
 
 function refusals(cases: readonly Case[]): Child {
-  const found = cases.map(({ task }) => verdicts.get(task.id)?.found ?? []).find((one) => one.length > 0);
+  const found = cases.map(({ task }) => verdicts.get(task.id)?.found ?? []).find((list) => list.length > 0);
   if (!found) return null;
   const rows = found.map(({ reason, nodes }) =>
     h(

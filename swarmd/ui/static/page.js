@@ -644,14 +644,14 @@ function givenUp(all, service2) {
   return cases.slice(0, lacking);
 }
 function examine(newest, service2, now) {
-  const task2 = newest.find((one2) => isWanted(one2) && !hasEnded(one2)) ?? newest.find(isWanted);
+  const task2 = newest.find((candidate) => isWanted(candidate) && !hasEnded(candidate)) ?? newest.find(isWanted);
   if (!task2 || task2.state === "complete") return [];
   const changed2 = service2.updated;
-  const hasFailed = (one2) => isBroken(one2) || one2.state === "complete" && !service2.mode.endsWith("job") && one2.since > changed2;
-  const failures = newest.filter((one2) => hasFailed(one2) && now - one2.since < RECENT);
+  const hasFailed = (candidate) => isBroken(candidate) || candidate.state === "complete" && !service2.mode.endsWith("job") && candidate.since > changed2;
+  const failures = newest.filter((candidate) => hasFailed(candidate) && now - candidate.since < RECENT);
   const failed = newest.find(hasFailed) ?? null;
   if (task2.state === "running") {
-    const isUnmended = failures.some((one2) => one2.image === task2.image && one2.since > changed2);
+    const isUnmended = failures.some((failure2) => failure2.image === task2.image && failure2.since > changed2);
     if (!isUnmended || now - task2.since > RECENT / 10) return [];
   }
   if (!isBroken(task2) && failures.length === 0 && now - task2.created < PATIENCE) return [];
@@ -705,7 +705,7 @@ function sentence(text2) {
   return trimmed.charAt(0).toUpperCase() + trimmed.slice(1) + end;
 }
 function grouped(cases) {
-  const groups = [...Map.groupBy(cases, (one2) => one2.reason)].map(([text2, own]) => ({ reason: text2, cases: own }));
+  const groups = [...Map.groupBy(cases, (slot) => slot.reason)].map(([text2, own]) => ({ reason: text2, cases: own }));
   return groups.sort((a, b) => b.cases.length - a.cases.length);
 }
 function summary(cases) {
@@ -1042,7 +1042,7 @@ function entry(name, item, network2) {
     }
     case "Mounts": {
       const { Source, Target, Type, ReadOnly, ...options2 } = item;
-      const words2 = [Type, ReadOnly && "read-only", ...Object.values(options2).map((one2) => setting("", one2, network2))];
+      const words2 = [Type, ReadOnly && "read-only", ...Object.values(options2).map((option) => setting("", option, network2))];
       return `${Source ? `${Source} at ` : ""}${Target} (${words2.filter(Boolean).join(", ")})`;
     }
     case "Ports":
@@ -1067,7 +1067,7 @@ function stackSettings(spec, network2) {
   const template = sub(spec, "TaskTemplate");
   const labels = sub(sub(template, "ContainerSpec"), "Labels");
   const awaited = text(sub(spec, "Labels"), "swarmd.depends-on").split(",").filter(Boolean);
-  const conditions = awaited.map((one2) => one2.split(":")).map(([name, goal]) => `${name} ${GOALS[goal ?? ""] ?? "has started"}`);
+  const conditions = awaited.map((dependency) => dependency.split(":")).map(([name, goal]) => `${name} ${GOALS[goal ?? ""] ?? "has started"}`);
   const networks = items(items(template, "Networks").length > 0 ? template : spec, "Networks");
   return [
     ["Stack", stackOf(spec)],
@@ -1665,7 +1665,7 @@ function followUsage(app, service2 = "") {
 function totalUsage(swarm, objects) {
   const found = objects.flatMap(({ id }) => swarm.usage.get(id) ?? []);
   if (found.length === 0) return void 0;
-  return found.reduce((sum, one2) => ({ cpus: sum.cpus + one2.cpus, memory: sum.memory + one2.memory }));
+  return found.reduce((sum, usage2) => ({ cpus: sum.cpus + usage2.cpus, memory: sum.memory + usage2.memory }));
 }
 function usageMeters(capacity2, used) {
   return RESOURCES.map(({ name, title, words: words2 }) => {
@@ -1855,7 +1855,7 @@ var STATES = {
 };
 var poll2 = new Poll(({ swarm }, response) => {
   const found = items(response ?? {}, "Drains").map((json) => drain(json, swarm.drains));
-  swarm.drains = new Map(found.map((one2) => [one2.node, one2]));
+  swarm.drains = new Map(found.map((drain2) => [drain2.node, drain2]));
   return PAUSE_MILLISECONDS2;
 });
 function followDrains(app) {
@@ -2650,7 +2650,7 @@ var OVERLAPS = {
 var warnings = [];
 var poll3 = new Poll(({ swarm }, response) => {
   const found = items(response ?? {}, "Schedules").map(schedule);
-  swarm.schedules = new Map(found.map((one2) => [one2.service, one2]));
+  swarm.schedules = new Map(found.map((schedule2) => [schedule2.service, schedule2]));
   warnings = strings(response ?? {}, "Warnings");
   return found.some(({ runs }) => runs[0]?.result === "running") ? 2e3 : PAUSE_MILLISECONDS3;
 });
@@ -3899,9 +3899,9 @@ function card(app, { service: service2, cases, summary: summary2 }) {
   );
 }
 function reasonOf(app, service2, { reason: reason2, cases }) {
-  const failures = cases.reduce((sum, one2) => sum + one2.failures, 0);
-  const last3 = cases.reduce((latest, one2) => Math.max(latest, one2.failed?.since ?? 0), 0);
-  const hasLog = cases.some((one2) => one2.failed?.state === "failed");
+  const failures = cases.reduce((sum, slot) => sum + slot.failures, 0);
+  const last3 = cases.reduce((latest, slot) => Math.max(latest, slot.failed?.since ?? 0), 0);
+  const hasLog = cases.some((slot) => slot.failed?.state === "failed");
   return h(
     "div.reason",
     { key: reason2 },
@@ -3924,7 +3924,7 @@ function affected(app, cases) {
   return nodes2.length > 0 ? `${which} on ${list(nodes2, NAMES_MAX)}.` : `${which}, on no node yet.`;
 }
 function refusals(cases) {
-  const found = cases.map(({ task: task2 }) => verdicts.get(task2.id)?.found ?? []).find((one2) => one2.length > 0);
+  const found = cases.map(({ task: task2 }) => verdicts.get(task2.id)?.found ?? []).find((list2) => list2.length > 0);
   if (!found) return null;
   const rows = found.map(
     ({ reason: reason2, nodes: nodes2 }) => h(
