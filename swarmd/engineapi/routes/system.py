@@ -217,11 +217,6 @@ async def _add_cluster(context: Context, out: Json) -> None:
             out["Warnings"] = [*out.get("Warnings", ()), f"WARNING: {warning}"]
 
 
-async def options(context: Context, call: RestCall) -> web.StreamResponse:
-    """Handle OPTIONS for any path."""
-    return call.replies.empty()
-
-
 ROUTES: Table = {
     ("GET", "/_ping"): ping,
     ("HEAD", "/_ping"): ping,
