@@ -120,11 +120,6 @@ def compare(current: KEK, candidate: KEK) -> tuple[bool, bool]:
     return True, not current.key
 
 
-def headers(text: bytes) -> Mapping[str, str]:
-    """The PEM headers of a key file; readable while it is locked. Raises `InvalidPEM`."""
-    return pem.first(text).headers
-
-
 def is_locked(text: bytes) -> bool:
     """True when the key file cannot be read without an unlock key. Raises `InvalidPEM`."""
     block = pem.first(text)

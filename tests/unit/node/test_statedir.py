@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarmd.base.entropy import SeededEntropy
-from swarmd.cluster.ca import keyfile, unlock
+from swarmd.cluster.ca import keyfile, pem, unlock
 from swarmd.cluster.ca.chains import verify
 from swarmd.cluster.ca.errors import InvalidKEK
 from swarmd.cluster.ca.keyfile import KEK
@@ -100,7 +100,7 @@ def test_a_locked_stock_key(stock: StateDir) -> None:
     assert len(file.dek) == 32 and file.kek.key == kek and file.kek.version > 0
     again = keyfile.write(file, SeededEntropy(1))
     assert keyfile.read(again, kek) == file
-    assert list(keyfile.headers(again)) == list(keyfile.headers(stock.key_path.read_bytes()))
+    assert list(pem.first(again).headers) == list(pem.first(stock.key_path.read_bytes()).headers)
 
 
 def test_nothing_there_yet(state: StateDir) -> None:

@@ -38,7 +38,7 @@ def test_worker_file_has_only_the_version() -> None:
 
 def test_manager_file_unlocked() -> None:
     text = keyfile.write(KeyFile(PLAIN, dek=DEK), ENTROPY)
-    headers = keyfile.headers(text)
+    headers = pem.first(text).headers
     assert list(headers) == ["kek-version", "raft-dek"]
     record = api.MaybeEncryptedRecord.FromString(base64.b64decode(headers["raft-dek"]))
     assert (record.algorithm, record.data, record.nonce) == (0, DEK, b"")
@@ -50,13 +50,13 @@ def test_manager_file_locked() -> None:
     file = KeyFile(PLAIN, LOCK, DEK, NEXT, True)
     text = keyfile.write(file, ENTROPY)
     assert text.startswith(b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nkek-version: 17\n")
-    assert list(keyfile.headers(text)) == [
+    assert list(pem.first(text).headers) == [
         "kek-version",
         "raft-dek",
         "raft-dek-needs-rotation",
         "raft-dek-pending",
     ]
-    assert DEK not in base64.b64decode(keyfile.headers(text)["raft-dek"])
+    assert DEK not in base64.b64decode(pem.first(text).headers["raft-dek"])
     assert keyfile.is_locked(text)
     assert keyfile.read(text, LOCK.key) == file
     # `cryptography` can decrypt the key with the raw bytes as passphrase, as it can stock key files
