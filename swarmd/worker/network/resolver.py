@@ -29,6 +29,7 @@ from swarmd.worker.network.records import NetworkRecords
 log = logging.getLogger(__name__)
 
 PORT = 53
+# A cached response takes about 7 microseconds of CPU time; building one takes about 220.
 CACHE_ENTRIES_MAX = 2_000
 # The limits for one container are at least those of Docker Engine's resolver, which forwards 1,024
 # queries at a time. Those for all containers also depend on the limit of open files.
