@@ -279,7 +279,7 @@ class ContainerAttacher:
             return False
         key = standalone.key_of(info)
         async with self._changing(key):
-            if standalone.overlays_of(info) == {network_id}:
+            if standalone.overlays_of(await self._inspect(info["Id"]) or info) == {network_id}:
                 await self._release_engine_ports(info)
             await self._copies.disconnect(info["Id"], standalone.copies_of(info)[network_id][0])
             self._update_warning(key, await self._inspect(info["Id"]))
