@@ -72,7 +72,7 @@ async def start_root_rotation(
     """Return the root CA object that `cluster` should get together with the new `spec`.
 
     It is always a new message; it equals the current one when there is nothing to do. The caller
-    must check the cluster's version again in its transaction, since external CAs take time to
+    must check the cluster's settings again in its transaction, since external CAs take time to
     respond. Without `externals`, no external CA can be reached. Raises `InvalidArgument`,
     `Internal` or `CAError` with SwarmKit's texts.
     """

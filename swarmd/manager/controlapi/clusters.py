@@ -66,7 +66,7 @@ class ClusterCalls(ObjectCalls):
         # This may call external CAs, so it cannot be part of the transaction.
         root_ca = await self._root_ca(current, request.spec)
 
-        def change(tx: Transaction) -> api.Cluster:
+        def change(tx: Transaction) -> None:
             stored = find(tx, api.Cluster, request.cluster_id)
             if not is_up_to_date or _settings(stored) != settings:
                 raise Conflict
@@ -75,12 +75,13 @@ class ClusterCalls(ObjectCalls):
             cluster.root_ca.CopyFrom(root_ca)
             self._rotate_tokens(cluster, stored.root_ca.ca_cert, request.rotation)
             self._set_unlock_keys(cluster, request.rotation.manager_unlock_key)
-            return tx.update(cluster)
+            tx.update(cluster)
 
         with self.needs.asking(request.cluster_id, peer):
-            updated = await self.needs.committer.update(change)
+            await self.needs.committer.update(change)
         response = api.UpdateClusterResponse()
-        self._show(updated, response.cluster)
+        # Read it again: another update in the same log entry gives the cluster the same version.
+        self._show(self.find(api.Cluster, request.cluster_id), response.cluster)
         return response
 
     def _show(self, stored: api.Cluster, shown: api.Cluster) -> None:

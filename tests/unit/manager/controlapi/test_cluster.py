@@ -5,6 +5,8 @@ See docs/reference/behaviour.md#errors-of-cluster-specs.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -15,7 +17,7 @@ from swarmd.base.errors import Conflict, SwarmError
 from swarmd.cluster.ca.root import new_root
 from swarmd.cluster.ca.tokens import parse_token
 from swarmd.cluster.model.names import MANAGER_KEYS
-from swarmd.cluster.store import edit
+from swarmd.cluster.store import Transaction, edit
 from tests.harness.manager.controlapi import PEER, ControlHarness, a_cluster, told
 
 
@@ -387,3 +389,24 @@ async def test_a_version_that_another_leader_showed_must_be_the_latest() -> None
     message = request(harness)
     write_meanwhile(harness, {"encryption_key_lamport_clock": 78}, "before the call")
     assert await refused(harness, message) == ("UNKNOWN", "update out of sequence")
+
+
+async def test_the_response_includes_later_changes_of_the_same_log_entry(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """They have the same version, so a client that sent an earlier state back would undo them."""
+    harness = ControlHarness()
+    a_cluster(harness)
+    commit = harness.committer.update
+
+    def then_lock(change: Callable[[Transaction], Any], tx: Transaction) -> Any:
+        result = change(tx)
+        cluster = edit(tx.cluster())
+        cluster.spec.encryption_config.auto_lock_managers = True
+        tx.update(cluster)
+        return result
+
+    monkeypatch.setattr(
+        harness.committer, "update", lambda change: commit(partial(then_lock, change))
+    )
+    assert (await update(harness, request(harness))).spec.encryption_config.auto_lock_managers
