@@ -19,7 +19,7 @@ const STATES: Readonly<Record<string, readonly [Tone, string]>> = {
 
 const poll = new Poll(({ swarm }, response) => {
   const found = items(response ?? {}, "Drains").map((json) => drain(json, swarm.drains));
-  swarm.drains = new Map(found.map((drain) => [drain.node, drain]));
+  swarm.drains = new Map(found.map((progress) => [progress.node, progress]));
   return PAUSE_MILLISECONDS;
 });
 

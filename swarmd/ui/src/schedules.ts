@@ -22,7 +22,7 @@ let warnings: readonly string[] = [];
 
 const poll = new Poll(({ swarm }, response) => {
   const found = items(response ?? {}, "Schedules").map(schedule);
-  swarm.schedules = new Map(found.map((schedule) => [schedule.service, schedule]));
+  swarm.schedules = new Map(found.map((job) => [job.service, job]));
   warnings = strings(response ?? {}, "Warnings");
   // The end of a run is no event, and is stored a moment after that of its tasks.
   return found.some(({ runs }) => runs[0]?.result === "running") ? 2000 : PAUSE_MILLISECONDS;

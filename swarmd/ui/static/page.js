@@ -1855,7 +1855,7 @@ var STATES = {
 };
 var poll2 = new Poll(({ swarm }, response) => {
   const found = items(response ?? {}, "Drains").map((json) => drain(json, swarm.drains));
-  swarm.drains = new Map(found.map((drain2) => [drain2.node, drain2]));
+  swarm.drains = new Map(found.map((progress2) => [progress2.node, progress2]));
   return PAUSE_MILLISECONDS2;
 });
 function followDrains(app) {
@@ -2650,7 +2650,7 @@ var OVERLAPS = {
 var warnings = [];
 var poll3 = new Poll(({ swarm }, response) => {
   const found = items(response ?? {}, "Schedules").map(schedule);
-  swarm.schedules = new Map(found.map((schedule2) => [schedule2.service, schedule2]));
+  swarm.schedules = new Map(found.map((job) => [job.service, job]));
   warnings = strings(response ?? {}, "Warnings");
   return found.some(({ runs }) => runs[0]?.result === "running") ? 2e3 : PAUSE_MILLISECONDS3;
 });
