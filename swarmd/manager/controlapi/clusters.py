@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
+
 from swarmd import api
 from swarmd.base.errors import Conflict, Internal
 from swarmd.cluster.ca.errors import CAError
@@ -26,7 +28,7 @@ class ClusterCalls(ObjectCalls):
     def __init__(self, needs: ControlDeps) -> None:
         super().__init__(needs)
         self._root_check = RootCheck()
-        self._shown: dict[int, api.Cluster] = {}  # the `_settings` by version
+        self._shown: dict[int, bytes] = {}  # the `_settings_digest` by version
 
     async def get_cluster(
         self, request: api.GetClusterRequest, peer: object
@@ -59,16 +61,14 @@ class ClusterCalls(ObjectCalls):
         check_cluster_spec(request.spec)
         current = self.find(api.Cluster, request.cluster_id)
         version = request.cluster_version.index
-        settings = _settings(current)
-        is_up_to_date = (
-            version == current.meta.version.index or self._shown.get(version) == settings
-        )
+        digest = _settings_digest(current)
+        is_up_to_date = version == current.meta.version.index or self._shown.get(version) == digest
         # This may call external CAs, so it cannot be part of the transaction.
         root_ca = await self._root_ca(current, request.spec)
 
         def change(tx: Transaction) -> None:
             stored = find(tx, api.Cluster, request.cluster_id)
-            if not is_up_to_date or _settings(stored) != settings:
+            if not is_up_to_date or _settings_digest(stored) != digest:
                 raise Conflict
             cluster = edit(stored)
             cluster.spec.CopyFrom(request.spec)
@@ -87,7 +87,7 @@ class ClusterCalls(ObjectCalls):
     def _show(self, stored: api.Cluster, shown: api.Cluster) -> None:
         """Fill `shown` for a client, and remember which settings this version had."""
         redact.copy_cluster(stored, shown)
-        self._shown[stored.meta.version.index] = _settings(stored)
+        self._shown[stored.meta.version.index] = _settings_digest(stored)
         if len(self._shown) > SHOWN_VERSIONS_MAX:
             del self._shown[min(self._shown)]
 
@@ -133,6 +133,12 @@ class ClusterCalls(ObjectCalls):
         return self.needs.entropy.token(UNLOCK_KEY_BYTES)
 
 
-def _settings(cluster: api.Cluster) -> api.Cluster:
-    """Return a copy of the cluster with only those fields that `update_cluster` writes."""
-    return api.Cluster(spec=cluster.spec, root_ca=cluster.root_ca, unlock_keys=cluster.unlock_keys)
+def _settings_digest(cluster: api.Cluster) -> bytes:
+    """Return a digest of the fields that `update_cluster` writes.
+
+    A copy of these fields would keep keys and tokens in memory after they have been rotated.
+    """
+    settings = api.Cluster(
+        spec=cluster.spec, root_ca=cluster.root_ca, unlock_keys=cluster.unlock_keys
+    )
+    return sha256(settings.SerializeToString(deterministic=True)).digest()

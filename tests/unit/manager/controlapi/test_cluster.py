@@ -18,6 +18,7 @@ from swarmd.cluster.ca.root import new_root
 from swarmd.cluster.ca.tokens import parse_token
 from swarmd.cluster.model.names import MANAGER_KEYS
 from swarmd.cluster.store import Transaction, edit
+from swarmd.manager.controlapi.clusters import SHOWN_VERSIONS_MAX
 from tests.harness.manager.controlapi import PEER, ControlHarness, a_cluster, told
 
 
@@ -389,6 +390,18 @@ async def test_a_version_that_another_leader_showed_must_be_the_latest() -> None
     message = request(harness)
     write_meanwhile(harness, {"encryption_key_lamport_clock": 78}, "before the call")
     assert await refused(harness, message) == ("UNKNOWN", "update out of sequence")
+
+
+async def test_only_the_newest_versions_that_clients_have_read_are_remembered() -> None:
+    harness = ControlHarness()
+    a_cluster(harness)
+    messages = []
+    for clock in range(SHOWN_VERSIONS_MAX + 1):
+        write_meanwhile(harness, {"encryption_key_lamport_clock": 100 + clock}, "before the call")
+        messages.append(await request_after_reading(harness))
+    before = harness.there(api.Cluster, "cluster1").root_ca.join_tokens.worker
+    assert await refused(harness, messages[0]) == ("UNKNOWN", "update out of sequence")
+    assert (await update(harness, messages[1])).root_ca.join_tokens.worker != before
 
 
 async def test_the_response_includes_later_changes_of_the_same_log_entry(
