@@ -213,11 +213,24 @@ def test_outside_names_are_looked_up_after_the_last_overlay_network(lab: Lab) ->
     with open_socket(outside.holder, outside.ip, socket.SOCK_DGRAM) as server:
         server.settimeout(60)
         server.bind((outside.ip, 53))
-        for command in (("network", "disconnect", "back"), ("restart",)):
-            docker(*command, "asker")
-            script = f"while sleep 1; do timeout 1 nslookup {command[0]}.test; done"
+
+        def wait_for_query(name: str) -> None:
+            script = f"while sleep 1; do timeout 1 nslookup {name}.test; done"
             docker("exec", "-d", "asker", "sh", "-c", script)
-            wait_until("a query arrives", lambda name=command[0]: name.encode() in server.recv(512))
+            wait_until("a query arrives", lambda: name.encode() in server.recv(512))
+
+        docker("network", "disconnect", "back", "asker")
+        wait_for_query("disconnected")
+        docker("restart", "asker")
+        wait_for_query("restarted")
+        lab.manager.kill()
+        lab.manager.start()
+        warning = "asker was created in an overlay network"
+        wait_until(
+            "it is reported", lambda: warning in docker("info", "--format={{json .}}").stdout
+        )
+        docker("restart", "asker")
+        wait_for_query("new-daemon")
     docker("network", "connect", "back", "asker")
     fetch = ("exec", "asker", "timeout", "3", "wget", "-qO-", "remote")
     wait_until("the overlay's names resolve", lambda: docker(*fetch, check=False).stdout)

@@ -143,11 +143,22 @@ class ContainerAttacher:
             if key in self._keys():
                 self._mark(key)
 
-    def sweep(self) -> None:
-        """Settle all containers. Call it only once all assigned attachments were looked at."""
+    async def sweep(self) -> None:
+        """Settle all containers. Call it only once all assigned attachments were looked at.
+
+        Raises `HTTPError` if the engine does not list its containers.
+        """
         held = (id for id, config in self._endpoints.wanted.items() if not config.service_id)
         for key in {*held, *self._keys()}:
             self._mark(key)
+        # After a restart, only the engine knows the containers that have left their last overlay.
+        filters = {"label": [ATTACHMENT_LABEL]}
+        for container in (
+            await self._calls().get("/containers/json", all=True, filters=filters) or ()
+        ):
+            key = container["Labels"][ATTACHMENT_LABEL]
+            if key and not standalone.overlays_of(container):
+                self._mark(key)
 
     # For the REST API
 

@@ -289,7 +289,8 @@ class EngineExecutor:
                 if task_id and self._records.get(task_id) is None:
                     self._records.put(task_id, ContainerRecord(listed["Names"][0], listed["Id"]))
             await self._volumes.remove_leftovers()
-        self._networks.attachments.sweep()
+        with suppress(SwarmError), translated():
+            await self._networks.attachments.sweep()
         return sorted({*self._records.all(), *self._networks.endpoints.task_ids()})
 
     async def tasks_using(self, volume: str) -> list[str]:
