@@ -1,16 +1,22 @@
-"""What `docker run --network` says when its attachment is never assigned."""
+"""Containers in swarm networks: an attachment that is never assigned; concurrent disconnects."""
 
 from __future__ import annotations
 
 import asyncio
+from copy import deepcopy
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
 from swarmd import api
 from swarmd.base.aio import Tasks
+from swarmd.base.errors import Unavailable
+from swarmd.cluster.model.networks import OVERLAY_COPY_PREFIX, copy_name
 from swarmd.http.errors import HTTPError
+from swarmd.worker.executor.attachments import ContainerAttacher
 from swarmd.worker.executor.endpoints import Endpoints
+from swarmd.worker.executor.overlay import VNI_OPTION
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 from tests.harness.virtual import run_virtual
 
@@ -42,3 +48,58 @@ def test_the_error_names_what_keeps_the_node_from_the_network(unusable: str, cau
                     pass
 
     run_virtual(create())
+
+
+class EngineWithContainer:
+    """Runs the container c1, which was created in the default bridge with a published port."""
+
+    def __init__(self) -> None:
+        self.networks: dict[str, object] = {"bridge": {}}
+
+    def calls(self) -> EngineWithContainer:
+        return self
+
+    async def get(self, path: str, **query: object) -> object:
+        if path != "/containers/c1/json":
+            return []
+        return {
+            "Id": "c1",
+            "Name": "/web",
+            "Config": {},
+            "State": {"Status": "running", "Running": True},
+            "HostConfig": {"PortBindings": {"80/tcp": [{"HostPort": "8080"}]}},
+            "NetworkSettings": {"Networks": deepcopy(self.networks)},
+        }
+
+    def join_overlay(self, name: str, number: int) -> api.Task:
+        """Put the container into an overlay network, and return its attachment."""
+        task = api.Task(id=name, spec={"attachment": {"container_id": "c1"}})
+        network = task.networks.add(addresses=[f"10.0.{number}.5/24"]).network
+        network.id, network.driver_state.name = f"{number:025}", "overlay"
+        network.driver_state.options[VNI_OPTION] = str(4096 + number)
+        network.ipam.configs.add(subnet=f"10.0.{number}.0/24", gateway=f"10.0.{number}.1")
+        self.networks[OVERLAY_COPY_PREFIX + copy_name(name, network.id)] = {}
+        return task
+
+
+def test_the_last_of_two_concurrent_disconnects_frees_the_ports_for_the_engine() -> None:
+    """The engine binds the ports while it disconnects the last overlay network."""
+    service = AsyncMock(put_task=AsyncMock(side_effect=Unavailable("not running")))
+    engine, endpoints = EngineWithContainer(), Endpoints(service, lambda: "")
+    ports_held = []
+
+    async def disconnect(container_id: str, name: str) -> None:
+        await asyncio.sleep(1)
+        ports_held.append([port.published for port in endpoints.wanted[container_id].ports])
+        del engine.networks[name]
+
+    async def disconnect_both() -> None:
+        copies = AsyncMock(disconnect=disconnect)
+        attacher = ContainerAttacher(cast(Any, engine), endpoints, copies, AsyncMock())
+        attacher.inspect(engine.join_overlay("front", 1))
+        attacher.inspect(engine.join_overlay("back", 2))
+        await attacher.settle()
+        await asyncio.gather(attacher.disconnect("front", "c1"), attacher.disconnect("back", "c1"))
+
+    run_virtual(disconnect_both())
+    assert ports_held == [[8080], []]
