@@ -153,9 +153,8 @@ class ContainerAttacher:
             self._mark(key)
         # After a restart, only the engine knows the containers that have left their last overlay.
         filters = {"label": [ATTACHMENT_LABEL]}
-        for container in (
-            await self._calls().get("/containers/json", all=True, filters=filters) or ()
-        ):
+        labelled = await self._calls().get("/containers/json", all=True, filters=filters)
+        for container in labelled or ():
             key = container["Labels"][ATTACHMENT_LABEL]
             if key and not standalone.overlays_of(container):
                 self._mark(key)
@@ -285,12 +284,14 @@ class ContainerAttacher:
         Even its last overlay network is not refused: tools reconnect a container to change it.
         """
         info = await self._inspect(container)
-        network_id = standalone.find_copy(info, network) if info else None
-        if info is None or network_id is None:
+        if info is None or standalone.find_copy(info, network) is None:
             return False
         key = standalone.key_of(info)
         async with self._changing(key):
-            if standalone.overlays_of(await self._inspect(info["Id"]) or info) == {network_id}:
+            info = await self._inspect(info["Id"])  # Another request may have had the lock first.
+            if info is None or (network_id := standalone.find_copy(info, network)) is None:
+                return False
+            if standalone.overlays_of(info) == {network_id}:
                 await self._release_engine_ports(info)
             await self._copies.disconnect(info["Id"], standalone.copies_of(info)[network_id][0])
             self._update_warning(key, await self._inspect(info["Id"]))

@@ -99,7 +99,8 @@ def test_the_last_of_two_concurrent_disconnects_frees_the_ports_for_the_engine()
         attacher.inspect(engine.join_overlay("front", 1))
         attacher.inspect(engine.join_overlay("back", 2))
         await attacher.settle()
-        await asyncio.gather(attacher.disconnect("front", "c1"), attacher.disconnect("back", "c1"))
+        requests = [attacher.disconnect(name, "c1") for name in ("front", "front", "back")]
+        assert await asyncio.gather(*requests) == [True, False, True]
 
     run_virtual(disconnect_both())
     assert ports_held == [[8080], []]
