@@ -156,7 +156,7 @@ class ContainerAttacher:
         labelled = await self._calls().get("/containers/json", all=True, filters=filters)
         for container in labelled or ():
             key = container["Labels"][ATTACHMENT_LABEL]
-            if key and not standalone.overlays_of(container):
+            if key and not task_by_name(container) and standalone.has_left_overlays(container):
                 self._mark(key)
 
     # For the REST API
@@ -508,6 +508,8 @@ class ContainerAttacher:
     async def _settle(self, key: str) -> Json | None:
         """Bring the service and the managers in line with a container. Returns its inspection."""
         info = await self._find(key)
+        if key in self._endpoints.task_ids():  # Keys come from labels, which any image can set.
+            return None
         self._update_warning(key, info)
         tasks = self._of(key)
         kept = [task for task in tasks if info and standalone.is_needed(task, info)]
@@ -554,6 +556,9 @@ class ContainerAttacher:
             await self._start(key, info, partial(self._calls().post, path))
 
     async def _find(self, key: str) -> Json | None:
+        """Inspect the container whose id is `key` or, if there is none, that has it as label."""
+        if (info := await self._inspect(key)) and info["Id"] == key:
+            return info
         filters = {"label": [f"{ATTACHMENT_LABEL}={key}"]}
         found = await self._calls().get("/containers/json", all=True, filters=filters)
         found = [
@@ -561,7 +566,7 @@ class ContainerAttacher:
         ]  # an image can have the label
         # Take the oldest container, because `docker commit` copies the label to images and their
         # containers.
-        return await self._inspect(found[-1]["Id"] if found else key)
+        return await self._inspect(found[-1]["Id"]) if found else None
 
     async def _inspect(self, container: str) -> Json | None:
         try:

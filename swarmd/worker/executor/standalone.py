@@ -215,14 +215,22 @@ def configured_gateways(info: Json) -> list[IPv4Address]:
     return []
 
 
+def has_left_overlays(container: Json) -> bool:
+    """Return whether a container was created in an overlay network, and is in none now.
+
+    `container` is its inspection, or its entry in GET /containers/json.
+    """
+    mode = str((container.get("HostConfig") or {}).get("NetworkMode") or "")
+    return mode.startswith(OVERLAY_COPY_PREFIX) and not overlays_of(container)
+
+
 def overlay_problem(info: Json) -> str:
     """Return what a container lacks because it has left its last overlay network; or "".
 
     The network service has the ports and the DNS of a container that was created in an overlay
     network, and the engine cannot take them over later.
     """
-    mode = str(info["HostConfig"].get("NetworkMode") or "")
-    if overlays_of(info) or not mode.startswith(OVERLAY_COPY_PREFIX):
+    if not has_left_overlays(info):
         return ""
     lost = ["its DNS server"] if configured_gateways(info) else []
     if requested_settings(info).get("PortBindings") and not info["HostConfig"].get("PortBindings"):

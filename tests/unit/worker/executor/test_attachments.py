@@ -1,4 +1,4 @@
-"""Containers in swarm networks: an attachment that is never assigned; concurrent disconnects."""
+"""Containers in swarm networks: unassigned attachments, concurrent disconnects, forged labels."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.model.networks import OVERLAY_COPY_PREFIX, copy_name
-from swarmd.http.errors import HTTPError
+from swarmd.cluster.model.networks import ATTACHMENT_LABEL, OVERLAY_COPY_PREFIX, copy_name
+from swarmd.http.errors import HTTPError, not_found
 from swarmd.worker.executor.attachments import ContainerAttacher
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.overlay import VNI_OPTION
 from swarmd.worker.executor.tasknetworks import TaskNetworks
+from swarmd.worker.network.protocol import TaskConfig, TaskState
 from tests.harness.virtual import run_virtual
 
 
@@ -104,3 +105,44 @@ def test_the_last_of_two_concurrent_disconnects_frees_the_ports_for_the_engine()
 
     run_virtual(disconnect_both())
     assert ports_held == [[8080], []]
+
+
+class EngineWithImpostor(EngineWithContainer):
+    """Also runs c2, which has left its overlay network, and whose label names `victim`."""
+
+    def __init__(self, victim: str) -> None:
+        super().__init__()
+        self.victim = victim
+
+    async def get(self, path: str, **query: Any) -> object:
+        labels = {ATTACHMENT_LABEL: self.victim}
+        impostor = {"Id": "c2", "HostConfig": {"NetworkMode": OVERLAY_COPY_PREFIX + "left"}}
+        if path == "/containers/json":
+            (wanted,) = query["filters"]["label"]
+            matches = wanted in (ATTACHMENT_LABEL, f"{ATTACHMENT_LABEL}={self.victim}")
+            return [{**impostor, "Labels": labels}] if matches else []
+        if path == "/containers/c2/json":
+            return {**impostor, "Config": {"Labels": labels}, "State": {"Status": "exited"}}
+        if path == "/containers/task1/json":
+            raise not_found("No such container: task1")
+        return await super().get(path, **query)
+
+
+@pytest.mark.parametrize("victim", ["task1", "c1"])
+def test_a_label_does_not_take_the_endpoint_of_a_task_or_of_another_container(victim: str) -> None:
+    service = AsyncMock(put_task=AsyncMock(side_effect=Unavailable("not running")))
+    engine, endpoints = EngineWithImpostor(victim), Endpoints(service, lambda: "")
+    call_manager = AsyncMock()
+
+    async def sweep() -> None:
+        await endpoints.update(TaskConfig("task1", TaskState.SERVING, "db", (), service_id="db"))
+        attacher = ContainerAttacher(cast(Any, engine), endpoints, AsyncMock(), AsyncMock())
+        attacher.inspect(engine.join_overlay("back", 1))
+        async with Tasks() as tasks:
+            tasks.spawn(attacher.run(call_manager), "attacher")
+            await attacher.sweep()
+            await asyncio.sleep(1)
+
+    run_virtual(sweep())
+    assert endpoints.wanted.keys() == {"task1", "c1"}
+    call_manager.assert_not_called()
