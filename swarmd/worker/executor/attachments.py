@@ -248,11 +248,7 @@ class ContainerAttacher:
             raise not_found(f"No such container: {container}")
         key = standalone.key_of(info)
         if (await self._find(key) or info)["Id"] != info["Id"]:
-            raise HTTPError(
-                HTTPStatus.CONFLICT,
-                f"{info['Name'][1:]} has the label {ATTACHMENT_LABEL} of another container: "
-                f"create it again with --label {ATTACHMENT_LABEL}= --label {REQUESTED_LABEL}=",
-            )
+            raise _label_conflict(info["Name"][1:])
         async with self._changing(key):
             info = await self._inspect(info["Id"]) or info
             task = self._reusable(key, info, network, settings)
@@ -325,6 +321,8 @@ class ContainerAttacher:
     @asynccontextmanager
     async def _changing(self, key: str) -> AsyncIterator[None]:
         """Let one request at a time change a container, and settle it whatever the outcome."""
+        if key in self._endpoints.task_ids():
+            raise _label_conflict("the container")
         async with self._locks.setdefault(key, asyncio.Lock()):
             try:
                 yield
@@ -343,8 +341,9 @@ class ContainerAttacher:
         """
         with suppress(HTTPError):  # the engine reports a missing image to the client
             image = await self._calls().get(f"/images/{segment(str(body.get('Image')))}/json")
-            if ((image.get("Config") or {}).get("Labels") or {}).get(ATTACHMENT_LABEL):
-                cleared = {ATTACHMENT_LABEL: "", REQUESTED_LABEL: ""}
+            labels = (image.get("Config") or {}).get("Labels") or {}
+            cleared = {ATTACHMENT_LABEL: "", REQUESTED_LABEL: ""}
+            if any(labels.get(name) for name in cleared):
                 return body | {"Labels": (body.get("Labels") or {}) | cleared}
         return None
 
@@ -575,6 +574,14 @@ class ContainerAttacher:
             if error.status == HTTPStatus.NOT_FOUND:
                 return None
             raise
+
+
+def _label_conflict(name: str) -> HTTPError:
+    return HTTPError(
+        HTTPStatus.CONFLICT,
+        f"{name} has the label {ATTACHMENT_LABEL} of another container: "
+        f"create it again with --label {ATTACHMENT_LABEL}= --label {REQUESTED_LABEL}=",
+    )
 
 
 def _key(task: api.Task) -> str:

@@ -12,7 +12,12 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.model.networks import ATTACHMENT_LABEL, OVERLAY_COPY_PREFIX, copy_name
+from swarmd.cluster.model.networks import (
+    ATTACHMENT_LABEL,
+    OVERLAY_COPY_PREFIX,
+    REQUESTED_LABEL,
+    copy_name,
+)
 from swarmd.http.errors import HTTPError, not_found
 from swarmd.worker.executor.attachments import ContainerAttacher
 from swarmd.worker.executor.endpoints import Endpoints
@@ -116,7 +121,11 @@ class EngineWithImpostor(EngineWithContainer):
 
     async def get(self, path: str, **query: Any) -> object:
         labels = {ATTACHMENT_LABEL: self.victim}
-        impostor = {"Id": "c2", "HostConfig": {"NetworkMode": OVERLAY_COPY_PREFIX + "left"}}
+        impostor = {
+            "Id": "c2",
+            "Name": "/impostor",
+            "HostConfig": {"NetworkMode": OVERLAY_COPY_PREFIX + "left"},
+        }
         if path == "/containers/json":
             (wanted,) = query["filters"]["label"]
             matches = wanted in (ATTACHMENT_LABEL, f"{ATTACHMENT_LABEL}={self.victim}")
@@ -142,7 +151,19 @@ def test_a_label_does_not_take_the_endpoint_of_a_task_or_of_another_container(vi
             tasks.spawn(attacher.run(call_manager), "attacher")
             await attacher.sweep()
             await asyncio.sleep(1)
+            with pytest.raises(HTTPError, match="of another container: create it again"):
+                await attacher.connect("back", "c2", {})
 
     run_virtual(sweep())
     assert endpoints.wanted.keys() == {"task1", "c1"}
     call_manager.assert_not_called()
+
+
+@pytest.mark.parametrize("label", [ATTACHMENT_LABEL, REQUESTED_LABEL])
+async def test_a_new_container_does_not_inherit_a_label_of_swarmd_from_its_image(
+    label: str,
+) -> None:
+    calls = AsyncMock(get=AsyncMock(return_value={"Config": {"Labels": {label: "forged"}}}))
+    attacher = TaskNetworks(AsyncMock(calls=lambda: calls), Endpoints.without_service()).attachments
+    async with attacher.creating({"Image": "app"}) as request:
+        assert request == {"Image": "app", "Labels": {ATTACHMENT_LABEL: "", REQUESTED_LABEL: ""}}
