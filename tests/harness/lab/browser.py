@@ -67,6 +67,18 @@ def require_browser() -> None:
     gate(missing() or (None if chromium() else "chromium is not installed"))
 
 
+def _settle_network(host: Host) -> None:
+    """Keep a new host's link and addresses from changing while a browser runs there.
+
+    Chromium aborts its requests with ERR_NETWORK_CHANGED at each such change. A link-local IPv6
+    address would become valid one or two seconds after the link is up, as the first page loads.
+    """
+    host.run(["sysctl", "-eqw", "net.ipv6.conf.eth0.disable_ipv6=1"])
+    wait_until(
+        "the link is up", lambda: "state UP" in host.run(["ip", "link", "show", "eth0"]).stdout
+    )
+
+
 class Browser:
     """One browser process. Use as a context manager.
 
@@ -85,6 +97,8 @@ class Browser:
         self._stack = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
+        if self._host:
+            _settle_network(self._host)
         with contextlib.ExitStack() as stack:
             # Processes that are started in this block stay in the network of the host.
             with self._host.inside() if self._host else contextlib.nullcontext():
