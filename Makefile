@@ -105,7 +105,7 @@ SUITE ?= trixie
 # The tests of what depends on the system's Python and OpenSSL, and one swarm with each of its engines.
 SYSTEM_TESTS := tests/interop/test_tour.py tests/wire tests/interop/test_daemon_tcp.py tests/cli/test_cli_connect.py \
                 tests/unit/base/test_tls.py tests/unit/classic/test_tls.py tests/unit/cluster/ca \
-                tests/unit/manager/caserver tests/unit/rpc
+                tests/unit/manager/caserver tests/unit/transport/rpc
 
 test-debian: ## The TLS and wire tests and the tour, with the programs of Debian 13 or of SUITE=sid (root)
 	scripts/debian.sh $(SUITE) python -m compileall -q swarmd swarmctl
@@ -177,12 +177,12 @@ bench: setup ## Measure a small swarm, then one and three managers, against Dock
 	$(BIN)/python -m bench.volumes
 	$(BIN)/python -m bench.access
 
-proto: setup ## Generate swarmd/api and swarmd/rpc/stubs.py from proto/
+proto: setup ## Generate swarmd/api and swarmd/transport/rpc/stubs.py from proto/
 	$(BIN)/python -m grpc_tools.protoc -Iproto --python_out=. --pyi_out=. $(PROTOS)
 	$(BIN)/python proto/exports.py > swarmd/api/__init__.py
 	$(BIN)/ruff check -q --fix swarmd/api/__init__.py
 	$(BIN)/ruff format -q swarmd/api/__init__.py
-	$(BIN)/python proto/stubs.py > swarmd/rpc/stubs.py
+	$(BIN)/python proto/stubs.py > swarmd/transport/rpc/stubs.py
 
 clean: ## Remove what the targets made
 	rm -rf $(VENV) .run build dist *.egg-info swarmd/ui/node_modules

@@ -31,8 +31,8 @@ from swarmd.__main__ import main as run_daemon
 from swarmd.cluster.access.principal import Principal, Role
 from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.authentication import Authenticator
-from swarmd.http import hijack
-from swarmd.net.tls import load_pair
+from swarmd.transport.connections.tls import load_pair
+from swarmd.transport.http import hijack
 from tests.harness.lab.daemons import Daemon, daemon_place, free_port
 
 WRITES, QUICK_WRITES = 100, 10  # in one turn

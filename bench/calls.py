@@ -30,11 +30,11 @@ from msgspec.structs import replace
 from bench.managers import cpu_seconds, rss_bytes
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from swarmd.rpc.client import GrpcClient, dial
-from swarmd.rpc.limits import Limits
-from swarmd.rpc.peer import Peer
-from swarmd.rpc.streams import as_generator
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.client import GrpcClient, dial
+from swarmd.transport.rpc.limits import Limits
+from swarmd.transport.rpc.peer import Peer
+from swarmd.transport.rpc.streams import as_generator
+from swarmd.transport.rpc.tls import Credentials
 from tests.wire.rpc_kit import Root, dummy_services, serving
 
 ROOT = Path(__file__).resolve().parents[1]

@@ -33,7 +33,7 @@ from msgspec.structs import replace
 from bench import program
 from bench.figures import Figures, Target
 from bench.managers import rss_bytes
-from swarmd.worker.network.protocol import Network, Subnet, TaskConfig, TaskState
+from swarmd.dataplane.protocol import Network, Subnet, TaskConfig, TaskState
 from tests.harness.lab.dataplane import INGRESS, ServiceNode, at, overlay, service_lab, task
 from tests.harness.lab.lan import Host, wait_until
 from tests.harness.lab.overlay import Lab

@@ -19,8 +19,8 @@ from bench.figures import Figures, Target
 from bench.fleet import Fleet
 from bench.managers import Lan, Manager, OurManager, cpu_seconds, peak_bytes, rss_bytes, wait_until
 from bench.services import managed, service_body
-from swarmd.net import descriptors
-from swarmd.rpc.limits import Limits, within_open_files
+from swarmd.transport.connections import descriptors
+from swarmd.transport.rpc.limits import Limits, within_open_files
 from tests.harness.lab.rest import Rest
 
 # The fleet runs in several processes, because one could not send the heartbeats of all nodes.

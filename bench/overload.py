@@ -29,8 +29,8 @@ from bench.figures import Figures, Target
 from bench.managers import peak_bytes, rss_bytes, wait_until
 from bench.program import Options, reported, status
 from swarmctl.userfiles import new_key_and_csr
-from swarmd.net.tls import load_pair
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.connections.tls import load_pair
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.lab import workerflood
 from tests.harness.lab.daemons import Daemon, daemon_place, free_port
 from tests.harness.lab.rest import ApiError

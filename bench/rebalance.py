@@ -17,7 +17,7 @@ from itertools import cycle, islice
 from statistics import median
 
 from swarmd import api
-from swarmd.cluster.controllers.rebalance import preview
+from swarmd.cluster.controllers.moves.rebalance import preview
 from swarmd.cluster.store import Store
 from tests.harness.services.layouts import a_node, a_service, tasks_on
 

@@ -22,7 +22,7 @@ from bench.fleet import Fleet
 from bench.large_swarm import FLEETS, JOIN_SECONDS_MAX, LARGE_SUBNETS
 from bench.managers import Lan, Manager, OurManager, cpu_seconds
 from bench.services import managed
-from swarmd.net import descriptors
+from swarmd.transport.connections import descriptors
 
 # A node whose first heartbeat or assignments time out loses its new session within this time.
 STABLE_SECONDS = 10.0

@@ -34,10 +34,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from bench.simtasks import NodeTasks, Tally
 from swarmd import api
-from swarmd.net import descriptors
-from swarmd.rpc import address
-from swarmd.rpc.tls import Credentials, client_context
-from swarmd.rpc.tunnel import ClientTlsConnection, Tunnel
+from swarmd.transport.connections import descriptors
+from swarmd.transport.rpc import address
+from swarmd.transport.rpc.tls import Credentials, client_context
+from swarmd.transport.rpc.tunnel import ClientTlsConnection, Tunnel
 from swarmd.worker.agent.agent import next_backoff
 from swarmd.worker.agent.session import CALL_SECONDS
 

@@ -25,10 +25,10 @@ from bench.figures import Figures, Target
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.model.names import WORKER_ROLE
-from swarmd.rpc import methods
-from swarmd.rpc.client import dial
-from swarmd.rpc.limits import Limits
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc import methods
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.limits import Limits
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.lab.daemons import Daemon, daemon_place
 from tests.harness.lab.flood import ATTACKS, flood
 from tests.harness.lab.rest import Rest

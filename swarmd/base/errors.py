@@ -17,7 +17,7 @@
     └── NotLeader              leadership is missing or was lost (code UNKNOWN, as in SwarmKit)
     InvariantViolation         a bug; ends the process, never sent to a client
 
-Each interface translates errors in one place: `swarmd.rpc` to a gRPC status,
+Each interface translates errors in one place: `swarmd.transport.rpc` to a gRPC status,
 `swarmd.engineapi` to an HTTP status. The code numbers are those of gRPC.
 """
 

@@ -42,8 +42,8 @@ from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.statedir import NodeSettings, StateError
 from swarmd.node.swarm import CannotStart, JoinInProgress, SwarmNode, WrongNodeState
 from swarmd.node.swarmstate import LocalNodeState
-from swarmd.rpc import address
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc import address
+from swarmd.transport.rpc.peer import RpcClient
 from swarmd.worker.agent import LocalEngine
 
 if TYPE_CHECKING:

@@ -20,16 +20,16 @@ from swarmd.daemon.config import DaemonConfig, is_root
 from swarmd.daemon.engine import find_engine
 from swarmd.daemon.handover import UNIT_NAMESPACE, UNIT_RUN_DIR, listener_of
 from swarmd.daemon.run import locked
-from swarmd.http.errors import HTTPError
-from swarmd.node.netservice import ServiceProcess
+from swarmd.dataplane import protocol
+from swarmd.dataplane.requirements import missing_programs
+from swarmd.transport.http.errors import HTTPError
 from swarmd.worker.agent.describe import host_description
+from swarmd.worker.engine.ownership import Records
 from swarmd.worker.executor import EngineConnector, EngineExecutor, MemoryFiles
-from swarmd.worker.executor.endpoints import Endpoints
-from swarmd.worker.executor.ownership import Records
-from swarmd.worker.executor.standalone import copies_of
-from swarmd.worker.executor.tasknetworks import TaskNetworks
-from swarmd.worker.network import protocol
-from swarmd.worker.network.requirements import missing_programs
+from swarmd.worker.networks.endpoints import Endpoints
+from swarmd.worker.networks.netservice import ServiceProcess
+from swarmd.worker.networks.standalone import copies_of
+from swarmd.worker.networks.tasknetworks import TaskNetworks
 
 log = logging.getLogger(__name__)
 

@@ -35,7 +35,7 @@ from swarmd.daemon.objectmetrics import (
     user_metrics,
     volume_metrics,
 )
-from swarmd.gossip.metrics import GossipMetrics
+from swarmd.dataplane.gossip.metrics import GossipMetrics
 from swarmd.node.swarm import SwarmNode
 from swarmd.node.swarmstate import LocalNodeState
 

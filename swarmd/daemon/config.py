@@ -11,7 +11,7 @@ from swarmd.base.cron import Cron
 from swarmd.base.errors import SwarmError
 from swarmd.engineapi.authentication import CertificateRoles
 from swarmd.engineapi.listenertls import TcpListen
-from swarmd.rpc.address import split
+from swarmd.transport.rpc.address import split
 
 
 class TLSFiles(Struct, frozen=True):

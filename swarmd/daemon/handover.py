@@ -18,8 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarmd.base.errors import SwarmError
-from swarmd.worker.network import protocol
-from swarmd.worker.network.privileges import unprivileged_user
+from swarmd.dataplane import protocol
+from swarmd.dataplane.privileges import unprivileged_user
 
 log = logging.getLogger(__name__)
 

@@ -7,10 +7,10 @@ from ipaddress import IPv4Interface
 
 from swarmd import api
 from swarmd.base.errors import Unavailable
+from swarmd.dataplane.protocol import ServiceStatus
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.localnetworks import IngressEndpoint, OverlayFacts, PublishedPort
 from swarmd.node.network import NodeNetwork
-from swarmd.worker.network.protocol import ServiceStatus
 
 
 class NodeLocalNetworks:

@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from swarmd.http.connlimit import limited
-from swarmd.http.errors import HTTPError
-from swarmd.http.origin import OriginCheck, is_loopback
-from swarmd.http.server import RawServer
-from swarmd.rpc.address import split
+from swarmd.transport.http.connlimit import limited
+from swarmd.transport.http.errors import HTTPError
+from swarmd.transport.http.origin import OriginCheck, is_loopback
+from swarmd.transport.http.server import RawServer
+from swarmd.transport.rpc.address import split
 
 # Maximum connections at the same time. At the limit, the oldest one without a request is closed.
 READERS_MAX = 16

@@ -15,8 +15,8 @@ from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.base.schedule import schedule_of
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.access import users
-from swarmd.cluster.controllers.drain import Step, drains
-from swarmd.cluster.controllers.volumes import waiting_tasks
+from swarmd.cluster.controllers.moves.drain import Step, drains
+from swarmd.cluster.controllers.volumes.volumes import waiting_tasks
 from swarmd.cluster.model import schedules
 from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.states import has_ended

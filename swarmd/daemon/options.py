@@ -38,7 +38,7 @@ from swarmd.daemon.handover import hand_over
 from swarmd.daemon.run import main
 from swarmd.engineapi.authentication import CertificateRoles
 from swarmd.engineapi.listenertls import is_certifiable
-from swarmd.rpc.address import split
+from swarmd.transport.rpc.address import split
 
 BACKUPS_KEPT = 7
 

@@ -42,19 +42,19 @@ from swarmd.engineapi.interfaces import system_interfaces
 from swarmd.engineapi.listenertls import TcpListen
 from swarmd.engineapi.server import APIServer
 from swarmd.manager.audit.requestlog import RequestLog
-from swarmd.net.descriptors import raise_limit
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.formertasks import FormerTasks
-from swarmd.node.netservice import ServiceProcess
 from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
 from swarmd.node.statedir import StateDir
 from swarmd.node.swarm import SwarmNode
 from swarmd.node.swarmstate import LocalNodeState
 from swarmd.node.volumes import VolumeReport
-from swarmd.rpc.client import dial
+from swarmd.transport.connections.descriptors import raise_limit
+from swarmd.transport.rpc.client import dial
 from swarmd.worker.agent.describe import host_description
+from swarmd.worker.engine.ownership import Records
 from swarmd.worker.executor import EngineConnector, EngineExecutor, MemoryFiles
-from swarmd.worker.executor.ownership import Records
+from swarmd.worker.networks.netservice import ServiceProcess
 
 log = logging.getLogger("swarmd")
 

@@ -24,7 +24,7 @@ from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.labels import DOCKER_SOCKETS
 from swarmd.cluster.access.principal import Principal, Role
 from swarmd.daemon import socketkeeper
-from swarmd.worker.executor.base import TaskFailed
+from swarmd.worker.engine.base import TaskFailed
 
 log = logging.getLogger(__name__)
 

@@ -20,8 +20,8 @@ from swarmd.daemon.config import UIOptions
 from swarmd.engineapi.app import EngineAPI
 from swarmd.engineapi.authentication import acting_as
 from swarmd.engineapi.listenertls import ListenerTLS, TcpListen
-from swarmd.http.client import HEAD_BYTES_MAX, Dialer
-from swarmd.http.server import RawServer
+from swarmd.transport.http.client import HEAD_BYTES_MAX, Dialer
+from swarmd.transport.http.server import RawServer
 from swarmd.ui.app import UIInfo
 from swarmd.ui.daemon import ClientDialer
 from swarmd.ui.server import UIAddress, serving

@@ -57,7 +57,7 @@ from swarmd.engineapi.routes import (
 )
 from swarmd.engineapi.routes.engine import forward_request
 from swarmd.engineapi.usersessions import UserSessions
-from swarmd.http.server import add_versioned_route
+from swarmd.transport.http.server import add_versioned_route
 
 logger = logging.getLogger("engineapi")
 

@@ -31,8 +31,8 @@ from swarmd.engineapi.errors import HTTPError, status_and_message, unavailable
 from swarmd.engineapi.fairshare import unless_abandoned
 from swarmd.engineapi.lookups import CONFIG, NETWORK, NODE, SECRET, SERVICE, TASK, ObjectKind, find
 from swarmd.engineapi.permissions import rule_of
-from swarmd.http import hijack
-from swarmd.http.relay import RelayedResponse
+from swarmd.transport.http import hijack
+from swarmd.transport.http.relay import RelayedResponse
 
 # Limit for looking up an object's name and id. If that fails, the entry has the client's text.
 LOOKUP_TIMEOUT_SECONDS = 2.0

@@ -22,10 +22,10 @@ from swarmd.cluster.access.principal import Principal, Role
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.usersessions import UserSessions
-from swarmd.http import hijack
-from swarmd.http.origin import OriginCheck, is_local
-from swarmd.http.server import RawServer
-from swarmd.net.limits import peer_of
+from swarmd.transport.connections.limits import peer_of
+from swarmd.transport.http import hijack
+from swarmd.transport.http.origin import OriginCheck, is_local
+from swarmd.transport.http.server import RawServer
 
 _UCRED = struct.Struct("iII")  # pid, uid and gid: unix(7)
 _INVALID_USER = {

@@ -18,7 +18,7 @@ from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.cluster.store.view import View
 from swarmd.engineapi.addresses import ResolvedAddresses
 from swarmd.engineapi.errors import HTTPError
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 
 T = TypeVar("T")
 

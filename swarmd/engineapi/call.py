@@ -20,7 +20,7 @@ from swarmd.engineapi.filters import parse_filters
 from swarmd.engineapi.jsonbody import decode_json, has_more_values, media_type
 from swarmd.gocompat.jsontext import encode
 from swarmd.gocompat.strconv import UINT64_MAX, parse_bool, parse_int
-from swarmd.http.filters import Filters
+from swarmd.transport.http.filters import Filters
 
 # Maximum body of a request about the cluster. Configs contain up to 1,000 KiB, sent as base64.
 BODY_BYTES_MAX = 4 << 20

@@ -24,7 +24,7 @@ from swarmd.engineapi.listenertls import ListenerTLS
 from swarmd.engineapi.localnetworks import LocalNetworks
 from swarmd.engineapi.taskcache import TaskJsonCache
 from swarmd.engineapi.usersessions import UserSessions
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 
 # Asks a registry, with credentials, for an image's digest and platforms. See `registry.describe`.
 DescribeImage = Callable[[ImageReference, Mapping[str, str]], Awaitable[Any]]

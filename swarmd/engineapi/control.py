@@ -11,7 +11,13 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.base.errors import AlreadyExists
 from swarmd.cluster.model.resourcekind import ResourceKind
-from swarmd.rpc.stubs import CAStub, ControlStub, LogsStub, TaskControlStub, VolumeControlStub
+from swarmd.transport.rpc.stubs import (
+    CAStub,
+    ControlStub,
+    LogsStub,
+    TaskControlStub,
+    VolumeControlStub,
+)
 
 # Time limit in seconds of one manager call for a REST request (moby swarmRequestTimeout).
 CALL_SECONDS = 20.0

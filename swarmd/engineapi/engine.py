@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from swarmd.http.client import Connection, Head, UnixClient
-from swarmd.http.errors import Unreachable
+from swarmd.transport.http.client import Connection, Head, UnixClient
+from swarmd.transport.http.errors import Unreachable
 
 __all__ = ["Connection", "EngineFacts", "EngineClient", "Head", "parse_version"]
 

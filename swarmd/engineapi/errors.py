@@ -8,7 +8,7 @@ scripts match on it, so the prefix is added here.
 from __future__ import annotations
 
 from swarmd.base.errors import Code, SwarmError
-from swarmd.http.errors import HTTPError, bad_request, not_found, unavailable
+from swarmd.transport.http.errors import HTTPError, bad_request, not_found, unavailable
 
 __all__ = [
     "HTTPError",

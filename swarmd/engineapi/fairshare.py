@@ -20,8 +20,8 @@ from weakref import WeakValueDictionary
 from aiohttp import web
 
 from swarmd.base.ratelimit import TokenBucket
-from swarmd.http.hijack import when_lost
-from swarmd.http.server import SMALL_BODY_BYTES
+from swarmd.transport.http.hijack import when_lost
+from swarmd.transport.http.server import SMALL_BODY_BYTES
 
 BURST_MILLISECONDS = 50
 MILLISECONDS_PER_SECOND = 500

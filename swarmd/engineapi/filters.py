@@ -9,7 +9,7 @@ from typing import Any
 from swarmd import api
 from swarmd.engineapi.convert.common import Json, numbers
 from swarmd.engineapi.errors import HTTPError, bad_request
-from swarmd.http.filters import Filters
+from swarmd.transport.http.filters import Filters
 
 _ROLES = numbers(api.NodeRole)
 _MEMBERSHIPS = numbers(api.NodeSpec.Membership)

@@ -28,7 +28,7 @@ from swarmd.cluster.access.authority import AUTHORITY
 from swarmd.cluster.ca import chains, pem
 from swarmd.engineapi.backend import Backend
 from swarmd.engineapi.interfaces import Interfaces
-from swarmd.net.tls import load_pair, new_context
+from swarmd.transport.connections.tls import load_pair, new_context
 
 logger = logging.getLogger("engineapi.tls")
 logger.addFilter(LogThrottle())

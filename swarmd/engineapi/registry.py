@@ -23,8 +23,8 @@ import aiohttp
 
 from swarmd.base.images import HUB, ImageReference
 from swarmd.engineapi.errors import HTTPError, unavailable
-from swarmd.http.origin import is_loopback
-from swarmd.net.tls import system_trust_context
+from swarmd.transport.connections.tls import system_trust_context
+from swarmd.transport.http.origin import is_loopback
 
 Json = dict[str, Any]
 

@@ -15,11 +15,11 @@ from swarmd.cluster.access.principal import Principal
 from swarmd.engineapi.app import EngineAPI
 from swarmd.engineapi.authentication import acting_as
 from swarmd.engineapi.listenertls import ListenerTLS, TcpListen
-from swarmd.http.connlimit import limited, listen_mutual
-from swarmd.http.server import RawServer
-from swarmd.http.unixsocket import listen_unix
-from swarmd.net import descriptors
-from swarmd.net.descriptors import share
+from swarmd.transport.connections import descriptors
+from swarmd.transport.connections.descriptors import share
+from swarmd.transport.http.connlimit import limited, listen_mutual
+from swarmd.transport.http.server import RawServer
+from swarmd.transport.http.unixsocket import listen_unix
 
 logger = logging.getLogger("engineapi")
 

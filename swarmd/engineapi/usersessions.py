@@ -17,8 +17,8 @@ from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.access.users import USERS, User
 from swarmd.engineapi.control import CALL_SECONDS, ControlClient
-from swarmd.http.hijack import Handler
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.http.hijack import Handler
+from swarmd.transport.rpc.peer import RpcClient
 
 logger = logging.getLogger("engineapi")
 

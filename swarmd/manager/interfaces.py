@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol, TypeAlias, TypeVar
 
 from swarmd.cluster.store import Transaction
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from swarmd.base.errors import NO_LEADER, NotFound, NotLeader, SwarmError, Unava
 from swarmd.manager.interfaces import Dial
 from swarmd.manager.raft.node import Confirmation, NodeStopped, RaftNode
 from swarmd.manager.raft.node.timers import LEADER_WAIT_TICKS_MAX
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
 

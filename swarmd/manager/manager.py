@@ -15,7 +15,6 @@ from swarmd.base.aio import Tasks, changes, subscribed, until, until_true
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import DeadlineExceeded, NotLeader, SwarmError
-from swarmd.cluster.admission import JOIN_TOKENS
 from swarmd.cluster.ca.certificates import KeyPair
 from swarmd.cluster.ca.root import manager_roots
 from swarmd.cluster.controllers.rolemanager import (
@@ -24,7 +23,8 @@ from swarmd.cluster.controllers.rolemanager import (
     TransferLeadership,
 )
 from swarmd.cluster.controllers.signer import Signer, SignExternally
-from swarmd.cluster.controllers.transfers import AskNodes
+from swarmd.cluster.controllers.volumes.transfers import AskNodes
+from swarmd.cluster.jointokens import JOIN_TOKENS
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.moves import REBALANCES
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
@@ -61,12 +61,12 @@ from swarmd.manager.services.health import HealthService
 from swarmd.manager.services.names import ServiceNames
 from swarmd.manager.services.resource import ResourceAllocator
 from swarmd.manager.watch import StoreWatch
-from swarmd.rpc.address import host_of
-from swarmd.rpc.client import dial
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.limits import MANAGER_WINDOW_BYTES
-from swarmd.rpc.peer import Peer, RpcClient
-from swarmd.rpc.server import Credentials, Server
+from swarmd.transport.rpc.address import host_of
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.limits import MANAGER_WINDOW_BYTES
+from swarmd.transport.rpc.peer import Peer, RpcClient
+from swarmd.transport.rpc.server import Credentials, Server
 
 log = logging.getLogger(__name__)
 

@@ -17,10 +17,10 @@ from swarmd.base.errors import PermissionDenied
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.cluster.store import Batch, Event, Store, number
 from swarmd.manager.caserver.authorizer import BETWEEN_MEMBERS
-from swarmd.rpc.auth import REMOVED
-from swarmd.rpc.methods import Method
-from swarmd.rpc.peer import Peer
-from swarmd.rpc.server import Server
+from swarmd.transport.rpc.auth import REMOVED
+from swarmd.transport.rpc.methods import Method
+from swarmd.transport.rpc.peer import Peer
+from swarmd.transport.rpc.server import Server
 
 _WORKER = api.NodeRole.WORKER
 

@@ -18,9 +18,9 @@ from swarmd.node.discovery import fetch_managers
 from swarmd.node.lifecycle import RoleEvent
 from swarmd.node.picker import ManagerPicker
 from swarmd.node.remotes import Remotes
-from swarmd.rpc.auth import BAD_FORWARDER, GIVE_UP, REMOVED
-from swarmd.rpc.peer import HandshakeFailed, RpcClient
-from swarmd.rpc.refusals import FAILURES_MIN
+from swarmd.transport.rpc.auth import BAD_FORWARDER, GIVE_UP, REMOVED
+from swarmd.transport.rpc.peer import HandshakeFailed, RpcClient
+from swarmd.transport.rpc.refusals import FAILURES_MIN
 from swarmd.worker.agent import Agent
 from swarmd.worker.agent.describe import describe
 

@@ -17,7 +17,7 @@ from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.renewer import RenewalResult, Renewer
 from swarmd.node.statedir import StateDir, StateError
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.tls import Credentials
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from contextlib import aclosing
 from swarmd import api
 from swarmd.base.errors import DeadlineExceeded, SwarmError, Unavailable
 from swarmd.manager.raft.membership.join import RETRY_SECONDS, CannotJoin, is_final
-from swarmd.rpc.streams import as_generator
+from swarmd.transport.rpc.streams import as_generator
 from swarmd.worker.agent.agent import Connect, Describe
 from swarmd.worker.agent.session import CALL_SECONDS, INITIATION_TIMED_OUT, STREAM_ENDED
 

@@ -12,10 +12,10 @@ import logging
 from typing import Any
 
 from swarmd.base.errors import SwarmError
-from swarmd.http.errors import HTTPError
-from swarmd.worker.executor.client import EngineConnector
-from swarmd.worker.executor.container import NODE_LABEL, task_of
-from swarmd.worker.executor.ownership import Records, task_by_name
+from swarmd.transport.http.errors import HTTPError
+from swarmd.worker.engine.client import EngineConnector
+from swarmd.worker.engine.container import NODE_LABEL, task_of
+from swarmd.worker.engine.ownership import Records, task_by_name
 
 log = logging.getLogger(__name__)
 

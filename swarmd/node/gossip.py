@@ -20,11 +20,11 @@ from swarmd.base.aio import Tasks, first_of
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.store import Batch, Event, Store, View
-from swarmd.gossip import Address, GossipCluster, GossipServer, KeyRing, is_reachable
-from swarmd.gossip.cluster import new_name
+from swarmd.dataplane.gossip import Address, GossipCluster, GossipServer, KeyRing, is_reachable
+from swarmd.dataplane.gossip.cluster import new_name
 from swarmd.manager.raft.membership.address import OwnAddress
 from swarmd.manager.raft.node import RaftNode
-from swarmd.rpc.address import join, split
+from swarmd.transport.rpc.address import join, split
 
 log = logging.getLogger(__name__)
 

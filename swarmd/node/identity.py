@@ -3,7 +3,7 @@
 The order is needed for security. The root is fetched without verification and compared with the
 token's digest before anything secret is sent. The certificate is checked against that root before
 it is stored. Only then does a manager ask for the unlock key. All connections are made by a `Dial`,
-normally `rpc.client.dial`.
+normally `transport.rpc.client.dial`.
 
 See docs/reference/protocol.md#joining.
 """
@@ -40,8 +40,8 @@ from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import CA_ROLE, MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.model.nodes import PROBE_NODE_ID
 from swarmd.node.remotes import OBSERVATION, Remotes
-from swarmd.rpc.peer import RpcClient
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.peer import RpcClient
+from swarmd.transport.rpc.tls import Credentials
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ _FINAL = (api.IssuanceStatus.State.ISSUED, api.IssuanceStatus.State.ROTATE)
 
 
 class Dial(Protocol):
-    """Connects to a manager, as `rpc.client.dial` does."""
+    """Connects to a manager, as `transport.rpc.client.dial` does."""
 
     def __call__(
         self, addr: str, credentials: Credentials, *, server_name: str, timeout: float

@@ -21,28 +21,22 @@ from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.networks import ipv6_problem, is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, SUBNETS_LABEL, swarmd_version
 from swarmd.cluster.store import Store, View
-from swarmd.http.errors import HTTPError
+from swarmd.dataplane import protocol, requirements
+from swarmd.dataplane.protocol import CheckRequest, DataplaneStatus, Finding, NetworkKey, NodeConfig
 from swarmd.node.gossip import GossipNode, ManagerGossip, contact_addresses
-from swarmd.node.netcheck import check_request, nodes_without_overlay
-from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
 from swarmd.node.servicenames import Allocations, follow_services
 from swarmd.node.statedir import NodeSettings
-from swarmd.node.subnets import LocalSubnets
-from swarmd.rpc.address import split
+from swarmd.transport.http.errors import HTTPError
+from swarmd.transport.rpc.address import split
 from swarmd.worker.agent import Agent
-from swarmd.worker.executor.client import EngineConnector
-from swarmd.worker.executor.endpoints import Endpoints
-from swarmd.worker.executor.engineoptions import EngineOptionsReader
-from swarmd.worker.executor.overlay import node_attachment
-from swarmd.worker.executor.tasknetworks import TaskNetworks
-from swarmd.worker.network import protocol, requirements
-from swarmd.worker.network.protocol import (
-    CheckRequest,
-    DataplaneStatus,
-    Finding,
-    NetworkKey,
-    NodeConfig,
-)
+from swarmd.worker.engine.client import EngineConnector
+from swarmd.worker.networks.endpoints import Endpoints
+from swarmd.worker.networks.engineoptions import EngineOptionsReader
+from swarmd.worker.networks.netcheck import check_request, nodes_without_overlay
+from swarmd.worker.networks.netservice import OTHER_VERSION, ServiceProcess
+from swarmd.worker.networks.overlay import node_attachment
+from swarmd.worker.networks.subnets import LocalSubnets
+from swarmd.worker.networks.tasknetworks import TaskNetworks
 
 if TYPE_CHECKING:
     from swarmd.manager.manager import Manager

@@ -11,15 +11,15 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import SwarmError, Unimplemented
-from swarmd.rpc.peer import RpcClient
-from swarmd.worker.agent.session import opened
-from swarmd.worker.network.protocol import (
+from swarmd.dataplane.protocol import (
     TRANSPORTS,
     AllocatedNetwork,
     AttachedNode,
     IngressPort,
     NamedService,
 )
+from swarmd.transport.rpc.peer import RpcClient
+from swarmd.worker.agent.session import opened
 
 log = logging.getLogger(__name__)
 

@@ -33,10 +33,10 @@ from swarmd.node.bootstrap import create_cluster
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.keystore import KeyStore
-from swarmd.node.membership import Membership
 from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.recovery import preview_recovery
 from swarmd.node.remotes import Remotes
+from swarmd.node.runtime import Membership
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.node.swarmstate import (
     JOINS,
@@ -47,7 +47,7 @@ from swarmd.node.swarmstate import (
     SwarmState,
     step,
 )
-from swarmd.rpc.peer import HandshakeFailed
+from swarmd.transport.rpc.peer import HandshakeFailed
 from swarmd.worker.executor import Executor, NoExecutor, remove_abandoned
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from typing import Any
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.model import volumes
-from swarmd.http.errors import HTTPError
-from swarmd.worker.executor.client import EngineConnector
+from swarmd.transport.http.errors import HTTPError
+from swarmd.worker.engine.client import EngineConnector
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from aiohttp import web
 
 from swarmd.base.entropy import Entropy
-from swarmd.http.errors import HTTPError
+from swarmd.transport.http.errors import HTTPError
 
 HTTP_PORT = 80
 # Random bytes in a key and in a token. Nobody can guess that many, so wrong guesses need no limit,

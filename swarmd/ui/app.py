@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from aiohttp import web
 
 from swarmd.base.clock import Clock
-from swarmd.http.errors import HTTPError
+from swarmd.transport.http.errors import HTTPError
 from swarmd.ui.access import HostCheck, Sessions
 from swarmd.ui.calls import forward_request, target_of
 from swarmd.ui.daemon import ClientDialer, Daemon

@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from aiohttp import web
 from multidict import CIMultiDict
 
-from swarmd.http.errors import HTTPError
-from swarmd.http.hijack import when_lost
-from swarmd.http.relay import send_response
+from swarmd.transport.http.errors import HTTPError
+from swarmd.transport.http.hijack import when_lost
+from swarmd.transport.http.relay import send_response
 from swarmd.ui.daemon import Daemon
 
 # A call is a method and the path without its version; `*` stands for an id or name. Reads that show

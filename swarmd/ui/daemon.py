@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from swarmd.http.client import HEAD_BYTES_MAX, Connection, Dialer, TcpClient, UnixClient
+from swarmd.transport.http.client import HEAD_BYTES_MAX, Connection, Dialer, TcpClient, UnixClient
 
 _NOUN = "the daemon"
 

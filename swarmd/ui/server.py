@@ -14,9 +14,9 @@ from swarmd import VERSION
 from swarmd.base import logs
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SystemEntropy
-from swarmd.http.client import Dialer
-from swarmd.http.connlimit import limited, listen_mutual
-from swarmd.http.server import RawServer
+from swarmd.transport.http.client import Dialer
+from swarmd.transport.http.connlimit import limited, listen_mutual
+from swarmd.transport.http.server import RawServer
 from swarmd.ui.access import HostCheck, Sessions, loopback_names
 from swarmd.ui.app import OnRefusal, UIApp, UIInfo
 from swarmd.ui.daemon import ClientDialer, Daemon, DaemonAddress

@@ -11,7 +11,7 @@ from swarmd import api
 from swarmd.base.programs import PROGRAMS
 from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.convert.task import TASK_SPEC
-from swarmd.worker.executor.container import unsupported
+from swarmd.worker.engine.container import unsupported
 from swarmd.worker.executor.fields import ineffective
 from tests.cli.conftest import Run
 from tests.harness.fakes.fakedaemon import FakeDaemon

@@ -15,8 +15,8 @@ from swarmd.cluster.ca.chains import tls_info
 from swarmd.cluster.model.managers import Remote
 from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.remotes import Remotes
-from swarmd.rpc.client import dial
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.tls import Credentials
 from swarmd.worker.agent import Agent, describe
 from tests.harness.lab.engines import Engine, Lan, require_engine, wait_until
 from tests.harness.lab.lan import Host

@@ -15,15 +15,8 @@ from ipaddress import IPv4Address
 import pytest
 
 from swarmd.base.errors import InvalidArgument
-from swarmd.worker.network.balancing import HostPort, bound_numbers
-from swarmd.worker.network.protocol import (
-    CheckRequest,
-    Finding,
-    Port,
-    TaskConfig,
-    TaskState,
-    mac_of,
-)
+from swarmd.dataplane.plan.balancing import HostPort, bound_numbers
+from swarmd.dataplane.protocol import CheckRequest, Finding, Port, TaskConfig, TaskState, mac_of
 from tests.harness.lab.dataplane import (
     INGRESS,
     PORT,

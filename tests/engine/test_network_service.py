@@ -21,9 +21,9 @@ import pytest
 from msgspec.structs import replace
 
 from swarmd.base.errors import InvalidArgument, Unavailable
-from swarmd.worker.network.announcements import Announcements
-from swarmd.worker.network.namespaces import NetworkNamespace
-from swarmd.worker.network.protocol import (
+from swarmd.dataplane.kernel.announcements import Announcements
+from swarmd.dataplane.kernel.namespaces import NetworkNamespace
+from swarmd.dataplane.protocol import (
     AllocatedNetwork,
     AttachedNode,
     Network,
@@ -35,7 +35,7 @@ from swarmd.worker.network.protocol import (
     mac_of,
     socket_path,
 )
-from swarmd.worker.network.requirements import command_line
+from swarmd.dataplane.requirements import command_line
 from tests.harness.lab.dataplane import (
     INGRESS,
     PORT,
@@ -116,7 +116,8 @@ def wait_for_answers(names: set[str], client: Host, address: str, port: int = PO
 def leave(node: ServiceNode) -> None:
     """Leave as swarmd does, among the host's mounts."""
     script = (
-        "import asyncio, pathlib, sys; from swarmd.node.netservice import ServiceProcess;"
+        "import asyncio, pathlib, sys;"
+        "from swarmd.worker.networks.netservice import ServiceProcess;"
         "asyncio.run(ServiceProcess(pathlib.Path(sys.argv[1])).leave())"
     )
     node.host.run([sys.executable, "-c", script, str(node.run_dir)])

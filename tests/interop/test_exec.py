@@ -22,8 +22,8 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import NotFound, PermissionDenied
-from swarmd.rpc.client import GrpcClient, dial
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.client import GrpcClient, dial
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.lab.engines import require_engine, wait_until
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.swarmds import Swarmd

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from bench.managers import peak_bytes, rss_bytes
-from swarmd.rpc.limits import FILES_PER_CONNECTION, Limits
+from swarmd.transport.rpc.limits import FILES_PER_CONNECTION, Limits
 from tests.harness.lab.daemons import Daemon, daemon_place
 from tests.harness.lab.flood import ATTACKS, flood, flood_with_calls
 from tests.harness.waiting import eventually

@@ -14,8 +14,8 @@ import uvloop
 from msgspec.structs import replace
 
 from swarmd.base.aio import Tasks, cancel_and_wait
-from swarmd.worker.network.member import GossipMember
-from swarmd.worker.network.protocol import (
+from swarmd.dataplane.member import GossipMember
+from swarmd.dataplane.protocol import (
     Attachment,
     Network,
     NetworkKey,

@@ -14,7 +14,8 @@ pytestmark = [pytest.mark.engine, pytest.mark.timeout(200)]
 # This manager lets in clients without a certificate, and refuses those with one.
 PICKY = (
     "-c",
-    "import runpy; from swarmd.net import clientchain; clientchain.CHAIN_BYTES_MAX = 100; "
+    "import runpy; from swarmd.transport.connections import clientchain; "
+    "clientchain.CHAIN_BYTES_MAX = 100; "
     "runpy.run_module('swarmd', run_name='__main__')",
 )
 REASON = "certificates of more than"

@@ -13,9 +13,9 @@ import dns.rdatatype
 import dns.rrset
 import pytest
 
-from swarmd.http.errors import HTTPError
-from swarmd.worker.executor import helper
-from swarmd.worker.executor.client import EngineConnector
+from swarmd.transport.http.errors import HTTPError
+from swarmd.worker.engine import helper
+from swarmd.worker.engine.client import EngineConnector
 from tests.harness.lab.engines import Engine, require_engine, wait_until
 from tests.harness.lab.lan import Host
 from tests.harness.lab.overlay import PROGRAMS, WEB, Lab

@@ -9,7 +9,7 @@ import pytest
 
 from bench.managers import peak_bytes, rss_bytes
 from bench.overload import swarm
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.lab.daemons import Daemon, daemon_place
 from tests.harness.lab.workerflood import ATTACKS, flood
 

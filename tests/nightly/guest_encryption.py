@@ -11,7 +11,7 @@ from contextlib import closing
 
 import pytest
 
-from swarmd.worker.network.ipsec import spi
+from swarmd.dataplane.plan.ipsec import spi
 from tests.harness.lab.dataplane import (
     ServiceLab,
     ServiceNode,

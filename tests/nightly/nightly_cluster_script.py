@@ -72,7 +72,7 @@ def test_make_down_clean_leaves_nothing_but_the_cluster(place: Path) -> None:
             said = host.run([*make, "down"]).stdout
             host.run([*make, "down", "CLEAN=1"], check=False, timeout=120)
             assert not engine.docker("ps", "-aq").stdout
-            assert not host.processes("swarmd.worker.network")
+            assert not host.processes("swarmd.dataplane")
             assert "swarmd" not in host.run(["nft", "list", "ruleset"]).stdout
             assert [one.name for one in run.iterdir()] == ["cluster"]
             assert "CLEAN=1" in said

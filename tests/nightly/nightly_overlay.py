@@ -445,8 +445,8 @@ def test_a_service_of_another_version_is_replaced(lab: Lab) -> None:
     lab.kill_network_service("m")
     wait_until("it has ended", lambda: not lab.network_services("m"))
     code = (
-        "from swarmd.worker.network import protocol; protocol.SERVICE_VERSION = 'old'; "
-        "from swarmd.worker.network.__main__ import main; main()"
+        "from swarmd.dataplane import protocol; protocol.SERVICE_VERSION = 'old'; "
+        "from swarmd.dataplane.__main__ import main; main()"
     )
     command = [sys.executable, "-c", code, "--run-dir", str(node.socket.parent)]
     old = lab.lan.host("m").popen(

@@ -11,7 +11,7 @@ from swarmctl.client import Client
 from swarmctl.errors import ConnectError
 from swarmctl.stack import revisions as calls
 from swarmd import api
-from swarmd.cluster.controllers import revisions, versions
+from swarmd.cluster.controllers.releases import revisions, versions
 from tests.harness.services.stackswarm import StackSwarm, shop
 from tests.wire import test_stack_revisions as short
 from tests.wire.test_stack_revisions import BAD, OLD, Capture

@@ -46,7 +46,7 @@ def write_root(root: Path, docker_gid: int) -> None:
         "etc/systemd/system/swarmd-net.service.d/log.conf": LOG,
         "etc/systemd/system/both.target": "[Unit]\nWants=swarmd.service swarmd-net.service\n",
         "programs/swarmd": PROGRAM.replace("MODULE", "swarmd"),
-        "programs/swarmd-net": PROGRAM.replace("MODULE", "swarmd.worker.network"),
+        "programs/swarmd-net": PROGRAM.replace("MODULE", "swarmd.dataplane"),
     }
     files["etc/passwd"] += f"swarmd-net:x:{SERVICE_ID}:{SERVICE_ID}::/:/bin/false\n"
     for name, text in files.items():
@@ -176,7 +176,7 @@ def test_the_mesh_and_the_docker_socket_outlive_restarts_of_the_units(engine: En
         return not host.run(fetch, check=False).returncode
 
     def service() -> int:
-        return host.processes("swarmd.worker.network")[0]
+        return host.processes("swarmd.dataplane")[0]
 
     def systemctl(*words: str) -> None:
         [init] = (pid for pid in host.processes("--unit=both") if _is_init(pid))
@@ -201,7 +201,7 @@ def test_the_mesh_and_the_docker_socket_outlive_restarts_of_the_units(engine: En
     systemctl("start", "swarmd", "swarmd-net")
     assert "web" in engine.docker("exec", container, str(mounts[1]), "service", "ls").stdout
     lookup = ("exec", container, "timeout", "2", "wget", "-qO-", "web")
-    os.kill(wait_until("it runs", lambda: host.processes("swarmd.worker.network"))[0], 9)
+    os.kill(wait_until("it runs", lambda: host.processes("swarmd.dataplane"))[0], 9)
     wait_until("names are back", lambda: not engine.docker(*lookup, check=False).returncode)
     assert "overlay networks" not in swarm("info", "--format={{.Warnings}}")
 

@@ -7,11 +7,11 @@ from hypothesis import strategies as st
 
 from swarmd.api import networkdb
 from swarmd.base.entropy import SeededEntropy
-from swarmd.gossip.cluster import GossipCluster
-from swarmd.gossip.errors import BadMessage
-from swarmd.gossip.networkdb import encode_message
-from swarmd.gossip.outputs import Packet
-from swarmd.gossip.wire import (
+from swarmd.dataplane.gossip.cluster import GossipCluster
+from swarmd.dataplane.gossip.errors import BadMessage
+from swarmd.dataplane.gossip.networkdb import encode_message
+from swarmd.dataplane.gossip.outputs import Packet
+from swarmd.dataplane.gossip.wire import (
     Ack,
     Address,
     Alive,

@@ -8,12 +8,13 @@ from ipaddress import IPv4Address
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmd.worker.network.balancing import published_ports
-from swarmd.worker.network.changes import entry_changes, table_script
-from swarmd.worker.network.layout import Layout
-from swarmd.worker.network.objects import KernelState, NftTable, SecurityPolicy
-from swarmd.worker.network.plan import plan
-from swarmd.worker.network.protocol import (
+from swarmd.dataplane.plan.balancing import published_ports
+from swarmd.dataplane.plan.changes import entry_changes, table_script
+from swarmd.dataplane.plan.layout import Layout
+from swarmd.dataplane.plan.objects import KernelState, NftTable, SecurityPolicy
+from swarmd.dataplane.plan.plan import plan
+from swarmd.dataplane.plan.topology import overlays
+from swarmd.dataplane.protocol import (
     Attachment,
     IngressPort,
     Network,
@@ -24,13 +25,7 @@ from swarmd.worker.network.protocol import (
     TaskState,
     mac_of,
 )
-from swarmd.worker.network.records import (
-    EndpointRecord,
-    NetworkRecords,
-    PeerRecord,
-    own_records,
-)
-from swarmd.worker.network.topology import overlays
+from swarmd.dataplane.records import EndpointRecord, NetworkRecords, PeerRecord, own_records
 from tests.harness.lab.dataplane import INGRESS, keys, overlay
 
 NETWORKS = (INGRESS, overlay("a", 1), overlay("b", 2, 3), overlay("c", 4, encrypted=True))

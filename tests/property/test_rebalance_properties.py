@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmd import api
-from swarmd.cluster.controllers.rebalance import preview
+from swarmd.cluster.controllers.moves.rebalance import preview
 from swarmd.cluster.scheduler import Scheduler
 from tests.harness.services.layouts import a_node, a_service, tasks_on
 from tests.harness.services.planners import a_context, store_of

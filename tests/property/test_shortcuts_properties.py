@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv6Address
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmd.rpc import address
+from swarmd.transport.rpc import address
 
 
 @given(

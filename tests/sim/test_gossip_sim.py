@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from swarmd.base.entropy import pick
-from swarmd.gossip import limits
+from swarmd.dataplane.gossip import limits
 from tests.harness.gossip.gossipsim import Simulation
 
 # Time limit: the longest pause before a manager's address is tried again, the longest suspicion,

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from swarmd.base.entropy import pick
-from swarmd.gossip import limits
-from swarmd.gossip.cluster import SavedCluster
-from swarmd.gossip.tables import EntryKey, EntryValue
-from swarmd.gossip.wire import Address
+from swarmd.dataplane.gossip import limits
+from swarmd.dataplane.gossip.cluster import SavedCluster
+from swarmd.dataplane.gossip.tables import EntryKey, EntryValue
+from swarmd.dataplane.gossip.wire import Address
 from tests.harness.gossip.gossipsim import Node, Simulation
 
 MANAGERS = ("10.0.0.1", "10.0.0.2")

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.cluster.controllers import drain, moving, rebalance
+from swarmd.cluster.controllers.moves import drain, moving, rebalance
 from swarmd.cluster.model import moves
 from swarmd.cluster.model.moves import REBALANCES
 from swarmd.cluster.model.names import slot_name

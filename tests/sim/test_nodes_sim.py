@@ -280,7 +280,7 @@ def test_rare_heartbeats_of_a_stock_leader_are_no_cut(monkeypatch, heartbeat_tic
     monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)
     monkeypatch.setattr("swarmd.manager.raft.node.timers.EAGER_TICKS", 0)
     monkeypatch.setattr("swarmd.manager.raft.node.timers.STOCK", Timing(100, heartbeat_ticks))
-    monkeypatch.setattr("swarmd.rpc.leaderproxy.LeaderProxy.confirm_read", idle)
+    monkeypatch.setattr("swarmd.transport.rpc.leaderproxy.LeaderProxy.confirm_read", idle)
     monkeypatch.setattr("tests.harness.nodesim.operator.Operator.write_and_read", idle)
     run_seed(5, [cut], managers=3)
 

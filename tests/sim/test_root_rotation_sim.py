@@ -28,9 +28,9 @@ from swarmd.manager.leader.reconciler import Reconciler
 from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.remotes import Remotes
 from swarmd.node.renewer import RenewalResult, Renewer
-from swarmd.rpc.methods import python_name
-from swarmd.rpc.peer import Peer
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.methods import python_name
+from swarmd.transport.rpc.peer import Peer
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.ca.ca_kit import CLUSTER_ID, NOW, State, World
 from tests.harness.virtual import LoopClock, run_virtual
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.cluster.controllers import volumes
-from swarmd.cluster.controllers.bindingreaper import KEEP_SECONDS
+from swarmd.cluster.controllers.volumes import volumes
+from swarmd.cluster.controllers.volumes.bindingreaper import KEEP_SECONDS
 from swarmd.cluster.model.volumes import BINDINGS, LOCAL_VOLUMES_LABEL
 from swarmd.cluster.scheduler.handover import STOP_MARGIN_SECONDS
 from swarmd.cluster.store import edit

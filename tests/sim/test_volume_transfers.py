@@ -11,7 +11,7 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import first_of
 from swarmd.base.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError
-from swarmd.cluster.controllers import transfers
+from swarmd.cluster.controllers.volumes import transfers
 from swarmd.cluster.model.transfers import TRANSFERS, TRANSITIONS, Phase
 from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.manager.agentbroker.transfers import SIZES_TIMEOUT_SECONDS

@@ -121,7 +121,7 @@ def checkout(tmp_path: Path) -> Path:
 
 def test_the_programs_in_a_checkout_name_its_commit(checkout: Path) -> None:
     made = commit(checkout)
-    for module in ("swarmd", "swarmctl", "swarmd.worker.network"):
+    for module in ("swarmd", "swarmctl", "swarmd.dataplane"):
         shown = subprocess.check_output([sys.executable, "-m", module, "--version"], cwd=checkout)
         assert shown.decode().endswith(f" version {VERSION}, build {made}\n")
 

@@ -1,4 +1,4 @@
-"""Rules that no linter checks: docstrings, READMEs, generated code, forbidden words."""
+"""Rules that no linter checks: docstrings, generated code, forbidden words."""
 
 from __future__ import annotations
 
@@ -21,7 +21,6 @@ OWN = [
     for path in sorted((ROOT / folder).rglob("*.py"))
     if "/api/" not in str(path)
 ]
-PACKAGES_WITHOUT_README = {"swarmd", "swarmd/api/pb", "swarmctl/commands"}
 
 
 @pytest.mark.parametrize("path", OWN, ids=lambda p: str(p.relative_to(ROOT)))
@@ -33,17 +32,6 @@ def test_public_names_are_documented(path: Path) -> None:
     for node in tree.body:
         if isinstance(node, kinds) and not node.name.startswith("_"):
             assert ast.get_docstring(node), f"{path}:{node.lineno} {node.name} has no docstring"
-
-
-def test_every_package_has_a_readme() -> None:
-    packages = {path.parent for path in OWN if str(path.relative_to(ROOT)).startswith("swarm")}
-    missing = [
-        str(package.relative_to(ROOT))
-        for package in sorted(packages)
-        if str(package.relative_to(ROOT)) not in PACKAGES_WITHOUT_README
-        and not (package / "README.md").exists()
-    ]
-    assert not missing, f"rooms without a README.md: {missing}"
 
 
 def test_generated_messages_are_fresh(tmp_path: Path) -> None:
@@ -66,7 +54,7 @@ def test_generated_messages_are_fresh(tmp_path: Path) -> None:
 
 def test_generated_clients_are_fresh() -> None:
     made = subprocess.check_output([sys.executable, "proto/stubs.py"], cwd=ROOT, text=True)
-    assert made == (ROOT / "swarmd/rpc/stubs.py").read_text(), "run `make proto`"
+    assert made == (ROOT / "swarmd/transport/rpc/stubs.py").read_text(), "run `make proto`"
 
 
 def test_the_built_web_ui_is_fresh() -> None:

@@ -19,7 +19,7 @@ from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.convert.secret import config_spec, secret_spec
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness, FakeMember, a_cluster, a_node
 from tests.unit.engineapi.test_convert import cluster_of, network_of, node_of, with_meta
 from tests.unit.engineapi.test_services import log_messages_of, service_of, task_of

@@ -19,13 +19,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarmd import api
 from swarmd.base import metrics
-from swarmd.rpc import methods
-from swarmd.rpc.client import dial
-from swarmd.rpc.limits import Limits
-from swarmd.rpc.peer import Leadership, Peer, RpcClient
-from swarmd.rpc.server import Server
-from swarmd.rpc.streams import as_generator
-from swarmd.rpc.tls import Credentials, client_context
+from swarmd.transport.rpc import methods
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.limits import Limits
+from swarmd.transport.rpc.peer import Leadership, Peer, RpcClient
+from swarmd.transport.rpc.server import Server
+from swarmd.transport.rpc.streams import as_generator
+from swarmd.transport.rpc.tls import Credentials, client_context
 
 ORGANIZATION = "clusterid0000000000000000"
 PEM = serialization.Encoding.PEM

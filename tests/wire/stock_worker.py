@@ -13,9 +13,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from swarmd import api
 from swarmd.base.errors import PermissionDenied
-from swarmd.rpc.client import dial
-from swarmd.rpc.tls import Credentials, peer_chain, probing_context
-from swarmd.rpc.tunnel import _handshake
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.tls import Credentials, peer_chain, probing_context
+from swarmd.transport.rpc.tunnel import _handshake
 
 PEM = serialization.Encoding.PEM
 

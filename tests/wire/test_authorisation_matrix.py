@@ -18,9 +18,9 @@ import pytest
 from msgspec.structs import replace
 
 from swarmd.base.errors import Code, SwarmError
-from swarmd.rpc import methods
-from swarmd.rpc.peer import Peer
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc import methods
+from swarmd.transport.rpc.peer import Peer
+from swarmd.transport.rpc.tls import Credentials
 from tests.wire.rpc_kit import (
     ORGANIZATION,
     Cluster,

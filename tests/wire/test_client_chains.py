@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.http.tls import secured
-from swarmd.net import clientchain, throttle
-from swarmd.net.clientchain import CERTIFICATES_MAX, PARTS_MAX, ChainCheck
-from swarmd.net.tls import load_pair, new_context
-from swarmd.net.tlsconnection import TlsConnection
+from swarmd.transport.connections import clientchain, throttle
+from swarmd.transport.connections.clientchain import CERTIFICATES_MAX, PARTS_MAX, ChainCheck
+from swarmd.transport.connections.tls import load_pair, new_context
+from swarmd.transport.connections.tlsconnection import TlsConnection
+from swarmd.transport.http.tls import secured
 from tests.wire.rpc_kit import Root, serving
 
 WAYS = pytest.mark.parametrize(

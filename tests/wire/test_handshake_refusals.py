@@ -8,8 +8,8 @@ import re
 import pytest
 
 from swarmd.base.clock import ManualClock
-from swarmd.rpc.peer import HandshakeFailed
-from swarmd.rpc.refusals import FAILURES_MIN, REMEMBER_SECONDS, HandshakeRefusals
+from swarmd.transport.rpc.peer import HandshakeFailed
+from swarmd.transport.rpc.refusals import FAILURES_MIN, REMEMBER_SECONDS, HandshakeRefusals
 from tests.wire.rpc_kit import Root, call, dialled, dummy_services, serving
 
 ROOT = Root()

@@ -7,8 +7,8 @@ import pytest
 from swarmd import api
 from swarmd.base import metrics
 from swarmd.base.errors import ResourceExhausted
-from swarmd.rpc import methods
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc import methods
+from swarmd.transport.rpc.tls import Credentials
 from tests.wire.rpc_kit import Root, Seen, call, dialled, dummy_services, serving
 
 

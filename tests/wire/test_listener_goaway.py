@@ -16,8 +16,8 @@ import grpc
 
 from swarmd import api
 from swarmd.base.errors import Unavailable
-from swarmd.rpc.client import dial
-from swarmd.rpc.streams import as_generator
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.streams import as_generator
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,

@@ -11,9 +11,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from swarmd.rpc.limits import Limits
-from swarmd.rpc.server import Server
-from swarmd.rpc.tls import client_context
+from swarmd.transport.rpc.limits import Limits
+from swarmd.transport.rpc.server import Server
+from swarmd.transport.rpc.tls import client_context
 from tests.harness.lab.flood import client_hello
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
@@ -92,9 +92,9 @@ async def test_handshakes_that_are_never_finished_keep_no_node_out() -> None:
 async def test_only_managers_get_in_while_many_workers_wait_for_their_first_call(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("swarmd.rpc.admission.STARTING_SECONDS", NEVER_SECONDS)
-    monkeypatch.setattr("swarmd.rpc.admission.PAUSE_SECONDS_MAX", NEVER_SECONDS)
-    monkeypatch.setattr("swarmd.rpc.admission.STARTING_MAX", 1)
+    monkeypatch.setattr("swarmd.transport.rpc.admission.STARTING_SECONDS", NEVER_SECONDS)
+    monkeypatch.setattr("swarmd.transport.rpc.admission.PAUSE_SECONDS_MAX", NEVER_SECONDS)
+    monkeypatch.setattr("swarmd.transport.rpc.admission.STARTING_MAX", 1)
     root, addrs = Root(), [f"{MANAGER_IP}:2377"]
     own = root.issue("m1", "swarm-manager")
     async with serving(dummy_services([]), own, limits=PATIENT, manager_addrs=addrs) as server:
@@ -114,7 +114,8 @@ async def test_after_a_refusal_only_handshakes_with_most_of_their_time_left_begi
 ) -> None:
     root, waited, begun = Root(), [0.5, 0.7, 0.5, 0.1], []  # parts of the time for a handshake
     monkeypatch.setattr(
-        "swarmd.rpc.listener.seconds_since_data", lambda _: waited[len(begun)] * NEVER_SECONDS
+        "swarmd.transport.rpc.listener.seconds_since_data",
+        lambda _: waited[len(begun)] * NEVER_SECONDS,
     )
     own = root.issue("m1", "swarm-manager")
     async with serving(dummy_services([]), own, limits=PATIENT) as server:

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from swarmd.base.clock import SystemClock
-from swarmd.net import tlsconnection as tlsconnection
-from swarmd.rpc.tunnel import open_tls_connection
+from swarmd.transport.connections import tlsconnection as tlsconnection
+from swarmd.transport.rpc.tunnel import open_tls_connection
 from tests.harness.fakes.h2peer import HELLO
 from tests.harness.fakes.keyupdates import KeyUpdater, needs_library
 from tests.harness.waiting import eventually

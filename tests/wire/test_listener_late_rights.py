@@ -6,8 +6,8 @@ import pytest
 
 from swarmd.base.errors import PermissionDenied, Unavailable
 from swarmd.cluster.model.names import WORKER_ROLE
-from swarmd.rpc import leaderproxy
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc import leaderproxy
+from swarmd.transport.rpc.peer import RpcClient
 from tests.harness.fakes import h2peer
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (

@@ -22,12 +22,12 @@ from swarmd.base.errors import (
     SwarmError,
     Unavailable,
 )
-from swarmd.rpc import leaderproxy, methods
-from swarmd.rpc.client import GrpcClient, dial
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import ClosedLocally, Disconnected, Peer, RpcClient
-from swarmd.rpc.server import Server
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc import leaderproxy, methods
+from swarmd.transport.rpc.client import GrpcClient, dial
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import ClosedLocally, Disconnected, Peer, RpcClient
+from swarmd.transport.rpc.server import Server
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,

@@ -23,12 +23,12 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.errors import ResourceExhausted, SwarmError, Unavailable, Unimplemented
-from swarmd.net import tls
-from swarmd.net.tlsconnection import TlsConnection
-from swarmd.rpc.client import dial
-from swarmd.rpc.limits import FILES_PER_CONNECTION, Limits, within_open_files
-from swarmd.rpc.server import Server
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.connections import tls
+from swarmd.transport.connections.tlsconnection import TlsConnection
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.limits import FILES_PER_CONNECTION, Limits, within_open_files
+from swarmd.transport.rpc.server import Server
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.fakes import h2peer
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (

@@ -13,10 +13,10 @@ import uvloop
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.net.descriptors import raise_limit
-from swarmd.rpc.client import dial
-from swarmd.rpc.limits import Limits, within_open_files
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.connections.descriptors import raise_limit
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.limits import Limits, within_open_files
+from swarmd.transport.rpc.tls import Credentials
 from tests.wire.rpc_kit import HEARTBEAT, Root, dummy_services, serving
 
 NODES = 1000

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from swarmd import api
-from swarmd.rpc.server import Server
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.server import Server
+from swarmd.transport.rpc.tls import Credentials
 from swarmd.worker.agent.execs import OUTPUT_BYTES_MAX
 from swarmd.worker.executor.logs import BATCH_BYTES
 from tests.harness.fakes import h2peer

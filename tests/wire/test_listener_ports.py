@@ -14,10 +14,10 @@ import pytest
 import uvloop
 
 from swarmd.base.errors import Unavailable
-from swarmd.rpc.client import dial
-from swarmd.rpc.peer import RpcClient
-from swarmd.rpc.server import Server
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.peer import RpcClient
+from swarmd.transport.rpc.server import Server
+from swarmd.transport.rpc.tls import Credentials
 from tests.wire.rpc_kit import HEARTBEAT, Root, dialled, dummy_services, serving
 
 Run = Callable[[Coroutine[Any, Any, None]], None]

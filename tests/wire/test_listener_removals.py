@@ -28,10 +28,10 @@ from swarmd.node.bootstrap import create_cluster
 from swarmd.node.keystore import KeyStore
 from swarmd.node.options import NodeOptions
 from swarmd.node.statedir import StateDir
-from swarmd.rpc import identity
-from swarmd.rpc.client import dial
-from swarmd.rpc.peer import RpcClient
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc import identity
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.peer import RpcClient
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import ORGANIZATION, Root, dialled, dummy_services, serving
 

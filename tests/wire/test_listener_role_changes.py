@@ -11,9 +11,9 @@ from swarmd import api
 from swarmd.base.errors import ResourceExhausted
 from swarmd.cluster.store import Transaction, edit
 from swarmd.manager.manager import Manager
-from swarmd.rpc import listener
-from swarmd.rpc.limits import Limits
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc import listener
+from swarmd.transport.rpc.limits import Limits
+from swarmd.transport.rpc.peer import RpcClient
 from tests.harness.waiting import eventually
 from tests.wire.test_listener_removals import as_m2
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from swarmd.rpc.server import Limits, Server
+from swarmd.transport.rpc.server import Limits, Server
 from tests.harness.fakes import h2peer
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import Cluster, Root, calls_in_progress, dummy_services, raw_connection

@@ -26,10 +26,10 @@ from swarmd.base.errors import (
     SwarmError,
     Unavailable,
 )
-from swarmd.rpc.client import dial
-from swarmd.rpc.peer import ClosedLocally, Disconnected, Peer
-from swarmd.rpc.server import Server
-from swarmd.rpc.streams import as_generator
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.peer import ClosedLocally, Disconnected, Peer
+from swarmd.transport.rpc.server import Server
+from swarmd.transport.rpc.streams import as_generator
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,

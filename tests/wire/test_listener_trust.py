@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives import hashes
 
 from swarmd.base.clock import ManualClock
 from swarmd.base.errors import PermissionDenied, SwarmError, Unavailable
-from swarmd.rpc.client import dial
-from swarmd.rpc.server import Server
-from swarmd.rpc.tls import Credentials, promoted
+from swarmd.transport.rpc.client import dial
+from swarmd.transport.rpc.server import Server
+from swarmd.transport.rpc.tls import Credentials, promoted
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,

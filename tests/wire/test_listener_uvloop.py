@@ -12,8 +12,8 @@ import uvloop
 
 from swarmd import api
 from swarmd.base.errors import ResourceExhausted, Unavailable
-from swarmd.rpc.limits import Limits
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.limits import Limits
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,

@@ -12,7 +12,7 @@ from swarmd.base.errors import Unimplemented
 from swarmd.manager.raft.node.members import Members, raft_member
 from swarmd.manager.raft.transport import RaftService
 from swarmd.manager.raft.transport.peer import PeerCallbacks, PeerConnection
-from swarmd.rpc.client import dial
+from swarmd.transport.rpc.client import dial
 from tests.unit.manager.raft.test_raftservice import state
 from tests.wire.rpc_kit import Root, dummy_services, serving
 

@@ -25,10 +25,10 @@ from swarmd.daemon.ui import serve_ui
 from swarmd.engineapi import TcpListen, usersessions
 from swarmd.engineapi.authentication import acting_as
 from swarmd.engineapi.engineactions import engine_action
-from swarmd.http.server import RawServer
 from swarmd.manager.audit import requestlog
 from swarmd.manager.audit.files import AuditFiles
 from swarmd.manager.audit.requestlog import RequestLog
+from swarmd.transport.http.server import RawServer
 from tests.harness.lab.daemons import free_port
 from tests.harness.waiting import eventually
 from tests.wire.rest_kit import WORKER, FakeBackend, Rest, serving

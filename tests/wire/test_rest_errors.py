@@ -22,8 +22,8 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.engineapi import HTTPError, LocalState, texts
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.manager.controlapi import (
     ControlHarness,
     FakeMember,

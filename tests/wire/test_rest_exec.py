@@ -19,7 +19,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.errors import FailedPrecondition, SwarmError, Unavailable, Unimplemented
 from swarmd.engineapi import APIServer, EngineAPI, TcpListen
-from swarmd.rpc.peer import ClosedLocally, Disconnected
+from swarmd.transport.rpc.peer import ClosedLocally, Disconnected
 from tests.wire.rest_kit import HOST, FakeBackend, FakeControl, serving
 from tests.wire.test_rest_tls import self_signed
 

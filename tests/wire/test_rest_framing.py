@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 import pytest
 from aiohttp import web
 
-from swarmd.http.framing import HEAD_BYTES_MAX
-from swarmd.http.server import RawServer
+from swarmd.transport.http.framing import HEAD_BYTES_MAX
+from swarmd.transport.http.server import RawServer
 from tests.harness.waiting import eventually
 
 READ_BYTES = 256_000  # the most that the event loop reads at once

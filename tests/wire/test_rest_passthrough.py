@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from swarmd.http import hijack
-from swarmd.http.hijack import when_lost
-from swarmd.http.server import RawServer
+from swarmd.transport.http import hijack
+from swarmd.transport.http.hijack import when_lost
+from swarmd.transport.http.server import RawServer
 from tests.wire.rest_kit import FakeBackend, Rest, serving
 
 Play = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -301,7 +301,7 @@ async def test_an_upgrade_may_have_a_chunked_body(tmp_path: Path) -> None:
 async def test_a_stop_on_a_busy_machine_logs_no_traceback(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmd.http.server.SHUTDOWN_SECONDS", 0.05)
+    monkeypatch.setattr("swarmd.transport.http.server.SHUTDOWN_SECONDS", 0.05)
     begun, lost = asyncio.Event(), asyncio.Event()
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:

@@ -14,8 +14,8 @@ import pytest
 
 from swarmd import api
 from swarmd.cluster.model.defaults import DEFAULT_POOL
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.manager.controlapi import FakeMember, a_service_spec
 from tests.wire.replay_kit import Replay, state_of
 from tests.wire.rest_kit import (

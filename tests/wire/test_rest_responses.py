@@ -10,9 +10,9 @@ import pytest
 from aiohttp import web
 
 from swarmd import api
-from swarmd.http import server as http_server
-from swarmd.http.hijack import Handler
-from swarmd.http.server import RawServer
+from swarmd.transport.http import server as http_server
+from swarmd.transport.http.hijack import Handler
+from swarmd.transport.http.server import RawServer
 from tests.wire.rest_kit import FakeBackend, Rest, serving
 
 

@@ -30,9 +30,9 @@ from swarmd.cluster.store import edit
 from swarmd.engineapi.authentication import acting_as
 from swarmd.engineapi.permissions import RULES, Permission
 from swarmd.gocompat.template.budget import StepBudget
-from swarmd.http.server import RawServer
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.http.server import RawServer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness, a_cluster, an_ingress
 from tests.harness.services.layouts import a_node, tasks_on
 from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, FakeControl, Reply, Rest, serving

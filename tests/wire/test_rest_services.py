@@ -16,8 +16,8 @@ from swarmd.base.errors import FailedPrecondition, NotFound
 from swarmd.engineapi import loglines
 from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.routes import logs
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness, a_cluster, a_service_spec
 from tests.harness.services.planners import store_of
 from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, FakeControl, recorded, serving

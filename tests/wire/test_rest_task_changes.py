@@ -13,7 +13,7 @@ from swarmd.base.aio import ChannelClosed
 from swarmd.engineapi.backend import TaskChange
 from swarmd.engineapi.convert.task import task_row
 from swarmd.engineapi.routes import taskchanges
-from swarmd.http.client import UnixClient
+from swarmd.transport.http.client import UnixClient
 from tests.wire.rest_kit import WORKER, FakeBackend, serving
 from tests.wire.test_rest_networks import created, listening
 

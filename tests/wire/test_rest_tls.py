@@ -23,7 +23,7 @@ from swarmd.daemon.ui import client_dialer
 from swarmd.engineapi import APIServer, EngineAPI, TcpListen
 from swarmd.engineapi import server as engineapi_server
 from swarmd.engineapi.listenertls import tls_context
-from swarmd.http import tls
+from swarmd.transport.http import tls
 from swarmd.ui.app import UIInfo
 from swarmd.ui.server import UIAddress, serving
 from tests.harness.ca.tlsfiles import trusting

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.cluster import admission
+from swarmd.cluster import jointokens
 from swarmd.cluster.ca import tokens
 from swarmd.cluster.store import edit
 from swarmd.engineapi import texts
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness, a_cluster
 from tests.wire.rest_kit import WORKER, FakeBackend, Rest, serving
 
@@ -48,7 +48,7 @@ async def test_a_token_is_shown_once_and_kept_as_a_hash(tmp_path: Path) -> None:
             one for one in harness.store.view().all(api.Resource) if one.id == first["ID"]
         ]
         assert token.secret.encode() not in resource.SerializeToString()
-        grant = admission.JOIN_TOKENS.decode(resource.payload)
+        grant = jointokens.JOIN_TOKENS.decode(resource.payload)
         assert grant.is_for(token.secret) and not grant.is_for(token.secret[::-1])
         assert (grant.expires, grant.uses) == (rest.clock.now() + 3600, 1)
         listed = await rest.get("/swarmd/tokens")

@@ -27,7 +27,7 @@ from swarmd.engineapi import TcpListen, usersessions
 from swarmd.engineapi.authentication import CertificateRoles
 from swarmd.engineapi.listenertls import ADDRESSES_SECONDS, ListenerTLS
 from swarmd.gocompat.durations import SECOND
-from swarmd.net.tls import load_pair
+from swarmd.transport.connections.tls import load_pair
 from tests.harness.ca.tlsfiles import Authority
 from tests.harness.lab.daemons import free_port
 from tests.wire.rest_kit import INACTIVE, LOCKED, MANAGER, WORKER, an_interface

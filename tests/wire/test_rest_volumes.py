@@ -10,8 +10,8 @@ from swarmd import api
 from swarmd.base.clock import ManualClock
 from swarmd.cluster.model.volumes import BINDINGS, LOCAL_VOLUMES_LABEL, Binding, Copy, binding_key
 from swarmd.manager.audit.requestlog import RequestLog
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness
 from tests.harness.services.layouts import a_node, a_service, tasks_on
 from tests.wire.rest_kit import FakeBackend, Rest, serving

@@ -25,7 +25,7 @@ from swarmctl.stack import revisions as calls
 from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL, PROFILE_LABEL
 from swarmd.cluster.access.principal import Principal, Role
-from swarmd.cluster.controllers import revisions
+from swarmd.cluster.controllers.releases import revisions
 from swarmd.cluster.model.revisions import REVISIONS
 from swarmd.engineapi.routes.dryrun import DryRun
 from tests.harness.services.stackswarm import Json, StackSwarm, shop, stack_swarm

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from swarmd.net import relay
+from swarmd.transport.connections import relay
 from tests.wire.rpc_kit import HEARTBEAT, Root, dialled, dummy_services, serving
 
 
@@ -112,7 +112,7 @@ def test_a_tunnel_opens_while_other_threads_reuse_descriptors(
         ):
             await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
 
-    monkeypatch.setattr("swarmd.rpc.tunnel.PrivateSocket", bind_then_open_files)
+    monkeypatch.setattr("swarmd.transport.rpc.tunnel.PrivateSocket", bind_then_open_files)
     with contextlib.ExitStack() as files:
         run(work())
 

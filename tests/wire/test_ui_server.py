@@ -20,7 +20,7 @@ from swarmd.base.errors import SwarmError
 from swarmd.daemon.config import UIOptions
 from swarmd.daemon.ui import serve_ui
 from swarmd.engineapi import EngineAPI, TcpListen
-from swarmd.http.errors import HTTPError
+from swarmd.transport.http.errors import HTTPError
 from swarmd.ui.access import KEY_SECONDS, SESSIONS_MAX, Sessions
 from swarmd.ui.app import SECURITY
 from swarmd.ui.files import FOLDER, find_file

@@ -12,8 +12,8 @@ from swarmd.base.clock import ManualClock
 from swarmd.daemon.ui import client_dialer
 from swarmd.engineapi import EngineAPI, TcpListen
 from swarmd.engineapi.listenertls import tls_context
-from swarmd.http.client import TcpClient
-from swarmd.http.errors import HTTPError
+from swarmd.transport.http.client import TcpClient
+from swarmd.transport.http.errors import HTTPError
 from swarmd.ui import access
 from swarmd.ui.app import UIInfo
 from swarmd.ui.server import UIAddress, serving

@@ -12,9 +12,9 @@ from typing import Any
 
 from aiohttp import web
 
-from swarmd.http.client import TcpClient, UnixClient
-from swarmd.http.server import RawServer
-from swarmd.http.unixsocket import listen_unix
+from swarmd.transport.http.client import TcpClient, UnixClient
+from swarmd.transport.http.server import RawServer
+from swarmd.transport.http.unixsocket import listen_unix
 from swarmd.ui.app import UIInfo
 from swarmd.ui.server import RunningUI, UIAddress, serving
 

@@ -21,11 +21,11 @@ from swarmd.cluster.store import View
 from swarmd.engineapi import APIServer, EngineAPI, TcpListen
 from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.interfaces import Interface
-from swarmd.http.client import UnixClient
 from swarmd.manager.audit.requestlog import RequestLog
-from swarmd.net.tls import load_pair
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.connections.tls import load_pair
+from swarmd.transport.http.client import UnixClient
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness, a_cluster
 from tests.wire.rest_kit import HOST, ONE_INTERFACE, FakeBackend
 

@@ -33,9 +33,9 @@ from swarmd.classic.api.networks import Networks, Volumes
 from swarmd.classic.api.system import System
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.creation import ContainerCreator
-from swarmd.http.errors import HTTPError
-from swarmd.http.origin import OriginCheck
-from swarmd.http.server import add_versioned_route
+from swarmd.transport.http.errors import HTTPError
+from swarmd.transport.http.origin import OriginCheck
+from swarmd.transport.http.server import add_versioned_route
 
 log = logging.getLogger("classic")
 

@@ -16,11 +16,11 @@ from swarmd.classic.api.information import API_VERSION
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.node import EngineContainer
-from swarmd.http.client import Head
-from swarmd.http.errors import HTTPError, bad_request, not_found
-from swarmd.http.filters import Filters
-from swarmd.http.origin import OriginCheck
-from swarmd.http.relay import relay
+from swarmd.transport.http.client import Head
+from swarmd.transport.http.errors import HTTPError, bad_request, not_found
+from swarmd.transport.http.filters import Filters
+from swarmd.transport.http.origin import OriginCheck
+from swarmd.transport.http.relay import relay
 
 log = logging.getLogger("classic")
 

@@ -13,7 +13,7 @@ from swarmd.classic.api.listing import container_line, is_shown, newest_first, p
 from swarmd.classic.engines.creation import ContainerCreator, name_conflict
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.containerconfig import ContainerConfig
-from swarmd.http.errors import bad_request, not_found
+from swarmd.transport.http.errors import bad_request, not_found
 
 EXECS_MAX = 10_000
 

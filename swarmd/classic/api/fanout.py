@@ -16,8 +16,8 @@ from aiohttp import web
 from swarmd.base.aio import Channel, Tasks
 from swarmd.classic.api.call import ClassicCall, quietly, streaming
 from swarmd.classic.engines.engine import Engine
-from swarmd.http.client import Connection
-from swarmd.http.errors import HTTPError
+from swarmd.transport.http.client import Connection
+from swarmd.transport.http.errors import HTTPError
 
 Line = dict[str, Any]
 Lines = Callable[[Engine], AsyncGenerator[Line, None]]

@@ -16,8 +16,8 @@ from swarmd.classic.engines.creation import pull_lines
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.names import image_matches
-from swarmd.http.errors import HTTPError, not_found
-from swarmd.http.filters import Filters
+from swarmd.transport.http.errors import HTTPError, not_found
+from swarmd.transport.http.filters import Filters
 
 
 class Images:

@@ -13,7 +13,7 @@ from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.engine import Engine
 from swarmd.gocompat.times import show_time
 from swarmd.gocompat.units import size_text
-from swarmd.http.filters import Filters
+from swarmd.transport.http.filters import Filters
 
 # The last release of Swarm v1, whose behaviour we follow.
 SWARM_VERSION = "swarm/1.2.9"

@@ -17,8 +17,8 @@ from swarmd.classic.engines.lookups import (
 )
 from swarmd.classic.scheduler.names import image_matches, split_reference
 from swarmd.classic.scheduler.node import EngineContainer
-from swarmd.http.errors import bad_request
-from swarmd.http.filters import Filters
+from swarmd.transport.http.errors import bad_request
+from swarmd.transport.http.filters import Filters
 
 Pair = tuple[Engine, EngineContainer]
 _PREDEFINED = ("none", "host", "bridge")

@@ -18,8 +18,8 @@ from swarmd.classic.engines.lookups import (
     volumes,
 )
 from swarmd.classic.scheduler.containerconfig import ContainerConfig
-from swarmd.http.errors import HTTPError, not_found
-from swarmd.http.jsonclient import segment
+from swarmd.transport.http.errors import HTTPError, not_found
+from swarmd.transport.http.jsonclient import segment
 
 
 class Networks:

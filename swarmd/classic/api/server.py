@@ -11,13 +11,13 @@ from contextlib import AsyncExitStack
 from swarmd.base.errors import InvalidArgument
 from swarmd.classic.api.app import ClassicAPI
 from swarmd.gocompat.hostport import split_address
-from swarmd.http.connlimit import limited
-from swarmd.http.origin import OriginCheck, is_loopback
-from swarmd.http.server import RawServer
-from swarmd.http.tls import secured
-from swarmd.http.unixsocket import listen_unix
-from swarmd.net import descriptors
-from swarmd.net.descriptors import share
+from swarmd.transport.connections import descriptors
+from swarmd.transport.connections.descriptors import share
+from swarmd.transport.http.connlimit import limited
+from swarmd.transport.http.origin import OriginCheck, is_loopback
+from swarmd.transport.http.server import RawServer
+from swarmd.transport.http.tls import secured
+from swarmd.transport.http.unixsocket import listen_unix
 
 log = logging.getLogger("classic")
 

@@ -12,8 +12,8 @@ from swarmd.base.aio import ChannelClosed
 from swarmd.classic.api import information
 from swarmd.classic.api.call import ClassicCall, Route, as_json, streaming
 from swarmd.classic.engines.cluster import ClusterEvent
-from swarmd.http.errors import HTTPError, bad_request
-from swarmd.http.hijack import when_lost
+from swarmd.transport.http.errors import HTTPError, bad_request
+from swarmd.transport.http.hijack import when_lost
 
 
 class System:

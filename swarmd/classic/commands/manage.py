@@ -36,7 +36,7 @@ from swarmd.classic.engines.watchdog import Watchdog
 from swarmd.classic.scheduler.filters import FILTERS
 from swarmd.classic.scheduler.select import ContainerScheduler
 from swarmd.classic.scheduler.strategies import STRATEGIES
-from swarmd.net.descriptors import raise_limit
+from swarmd.transport.connections.descriptors import raise_limit
 
 SOCKET_NAME = "swarm-manage.sock"
 

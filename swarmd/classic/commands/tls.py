@@ -7,7 +7,7 @@ import ssl
 from msgspec import Struct
 
 from swarmd.base.errors import InvalidArgument
-from swarmd.net.tls import new_context
+from swarmd.transport.connections.tls import new_context
 
 
 class Contexts(Struct, frozen=True):

@@ -27,9 +27,9 @@ from swarmd.classic.discovery.entries import (
     parse_nodes,
     split_url,
 )
-from swarmd.http.client import Head, TcpClient
-from swarmd.http.errors import HTTPError
-from swarmd.net.tls import system_trust_context
+from swarmd.transport.connections.tls import system_trust_context
+from swarmd.transport.http.client import Head, TcpClient
+from swarmd.transport.http.errors import HTTPError
 
 log = logging.getLogger("classic")
 

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from swarmd.http.connlimit import LimitedConnection
-from swarmd.net.descriptors import DISCOVERY, share
-from swarmd.net.limits import ConnectionLimiter
+from swarmd.transport.connections.descriptors import DISCOVERY, share
+from swarmd.transport.connections.limits import ConnectionLimiter
+from swarmd.transport.http.connlimit import LimitedConnection
 
 
 class ConnectionLimits(Struct, frozen=True):

@@ -19,13 +19,13 @@ from swarmd.classic.discovery.connections import ConnectionLimits, DiscoveryConn
 from swarmd.classic.discovery.registry import TokenRegistry
 from swarmd.classic.discovery.service import DiscoveryService
 from swarmd.gocompat.hostport import split_address
-from swarmd.http.connlimit import LimitedConnection
-from swarmd.http.origin import is_loopback
-from swarmd.http.server import RawServer
-from swarmd.http.tls import secured
-from swarmd.net.descriptors import DISCOVERY, share
-from swarmd.net.limits import ConnectionLimiter
-from swarmd.net.tls import new_context
+from swarmd.transport.connections.descriptors import DISCOVERY, share
+from swarmd.transport.connections.limits import ConnectionLimiter
+from swarmd.transport.connections.tls import new_context
+from swarmd.transport.http.connlimit import LimitedConnection
+from swarmd.transport.http.origin import is_loopback
+from swarmd.transport.http.server import RawServer
+from swarmd.transport.http.tls import secured
 
 log = logging.getLogger("discovery")
 

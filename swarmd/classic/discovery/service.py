@@ -18,8 +18,8 @@ from swarmd.base.clock import Clock
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
 from swarmd.base.ratelimit import LogThrottle, TokenBucket
 from swarmd.classic.discovery.registry import DEFAULT_TTL_SECONDS, TokenRegistry, is_token
-from swarmd.http.origin import is_from_web_page
-from swarmd.net.limits import network_of
+from swarmd.transport.connections.limits import network_of
+from swarmd.transport.http.origin import is_from_web_page
 
 # Clients can cause one of these lines per request, so most are left out.
 log = logging.getLogger("discovery.requests")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import ssl
 from typing import Any
 
-from swarmd.http.client import TcpClient
-from swarmd.http.jsonclient import JsonClient
+from swarmd.transport.http.client import TcpClient
+from swarmd.transport.http.jsonclient import JsonClient
 
 # The newest version we use, as Swarm v1 does. Older engines get a lower one.
 API_VERSION = (1, 40)

@@ -17,7 +17,7 @@ from swarmd.classic.engines.lookups import find_network
 from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.names import image_matches, split_reference
 from swarmd.classic.scheduler.node import EngineContainer
-from swarmd.http.errors import HTTPError
+from swarmd.transport.http.errors import HTTPError
 
 log = logging.getLogger("classic")
 

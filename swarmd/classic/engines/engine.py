@@ -34,8 +34,8 @@ from swarmd.classic.engines.schemas import (
 )
 from swarmd.classic.scheduler.node import Node
 from swarmd.gocompat.hostport import split_address
-from swarmd.http.errors import HTTPError, Unreachable
-from swarmd.http.jsonclient import segment
+from swarmd.transport.http.errors import HTTPError, Unreachable
+from swarmd.transport.http.jsonclient import segment
 
 log = logging.getLogger("classic")
 

@@ -11,8 +11,8 @@ from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.creation import ContainerCreator
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.node import EngineContainer
-from swarmd.http.errors import HTTPError
-from swarmd.http.jsonclient import segment
+from swarmd.transport.http.errors import HTTPError
+from swarmd.transport.http.jsonclient import segment
 
 log = logging.getLogger("classic")
 

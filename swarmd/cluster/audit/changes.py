@@ -12,9 +12,9 @@ from google.protobuf.duration_pb2 import Duration
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
-from swarmd.cluster import admission
-from swarmd.cluster.admission.nodes import HOSTNAME_MAX, TOKEN_LABEL
+from swarmd.cluster import jointokens
 from swarmd.cluster.audit.entry import TOKEN_ROTATION, Entry
+from swarmd.cluster.jointokens.nodes import HOSTNAME_MAX, TOKEN_LABEL
 from swarmd.cluster.model.names import MANAGER_KEYS
 from swarmd.cluster.store import Action, Event
 from swarmd.gocompat.durations import show_duration
@@ -46,7 +46,7 @@ def entries_of(event: Event, now: float) -> Iterator[Entry]:
             yield Entry(seconds(new.meta.created_at), "swarm-begin", detail=f"swarm {new.id}")
         elif event.action is Action.UPDATE and isinstance(old, api.Cluster):
             yield from _cluster(new, old)
-    elif isinstance(new, api.Resource) and admission.JOIN_TOKENS.includes(new):
+    elif isinstance(new, api.Resource) and jointokens.JOIN_TOKENS.includes(new):
         yield from _token(new, event.action, now)
 
 
@@ -141,7 +141,7 @@ def _token(token: api.Resource, action: Action, now: float) -> Iterator[Entry]:
     Each use of a token is in the entry of the node that joined.
     """
     if action is Action.CREATE:
-        grant = admission.JOIN_TOKENS.decode(token.payload)
+        grant = jointokens.JOIN_TOKENS.decode(token.payload)
         uses = "one use" if grant.uses == 1 else f"{grant.uses or 'any number of'} uses"
         detail = f"token {token.id} for {grant.role}s, {uses}"
         yield Entry(seconds(token.meta.created_at), "token-create", detail=detail)

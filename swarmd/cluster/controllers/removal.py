@@ -11,8 +11,8 @@ from cryptography import x509
 
 from swarmd import api
 from swarmd.base.timestamps import timestamp
-from swarmd.cluster.admission import absence_allowed
 from swarmd.cluster.ca import certificates
+from swarmd.cluster.jointokens import absence_allowed
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
     Change,

@@ -1,7 +1,7 @@
 """What is stored about a move or an import of volumes: a table of phases and events.
 
-`cluster.controllers.transfers` decides, and `manager.agentbroker.transfers` talks to the nodes. See
-docs/design/volume-transfers.md.
+`cluster.controllers.volumes.transfers` decides, and `manager.agentbroker.transfers` talks to the
+nodes. See docs/design/volume-transfers.md.
 """
 
 from __future__ import annotations

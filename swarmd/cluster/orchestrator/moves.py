@@ -3,8 +3,8 @@
 The replacement is created beside the marked task, which keeps running until the replacement can
 take over. With start-first the replacement must be healthy; otherwise it must be ready to start on
 its node. So a task stays if it cannot be replaced. If its mark is removed, the replacement is
-stopped, unless it runs and the marked one does not. `controllers/mover.py` decides which tasks are
-marked, and how many at a time. `overlap.py` decides which of the two tasks stops.
+stopped, unless it runs and the marked one does not. `controllers/moves/mover.py` decides which
+tasks are marked, and how many at a time. `overlap.py` decides which of the two tasks stops.
 """
 
 from __future__ import annotations

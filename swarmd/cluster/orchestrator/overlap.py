@@ -24,8 +24,8 @@ from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import still_stopping
 from swarmd.cluster.orchestrator.tasks import TasksBySlot, created_at, is_start_first
 from swarmd.cluster.orchestrator.updatestatus import PAUSED
+from swarmd.cluster.scheduler.csi import cluster_mounts
 from swarmd.cluster.scheduler.successors import needs_capacity, uses_node
-from swarmd.cluster.scheduler.volumes import cluster_mounts
 
 # Seconds between checks whether the leader has heard from the node of a task.
 UNREPORTED_SECONDS = 1.0

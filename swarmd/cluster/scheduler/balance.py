@@ -19,10 +19,10 @@ from typing import NamedTuple, TypeAlias
 from msgspec import Struct
 
 from swarmd import api
+from swarmd.cluster.scheduler.csi import Volumes
 from swarmd.cluster.scheduler.filters import demands_of, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy
 from swarmd.cluster.scheduler.spread import label_of, levels_of
-from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import View
 
 # One service's moves can make room for another's, so nodes are levelled several times.

@@ -15,10 +15,10 @@ from swarmd.cluster.model.volumes import BINDINGS, binding_key
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Change, Create, Together, Update
 from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.bindingchanges import store_binding
+from swarmd.cluster.scheduler.csi import Volumes
 from swarmd.cluster.scheduler.filters import Filter, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, Order, version_of
 from swarmd.cluster.scheduler.spread import Rank, Spread, levels_of
-from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import View, edit
 
 # The status messages of tasks, as Docker Engine writes them.

@@ -18,9 +18,9 @@ from swarmd.cluster.model.networks import is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, lacks_engine
 from swarmd.cluster.model.resources import HostPort
 from swarmd.cluster.scheduler import volumerules
+from swarmd.cluster.scheduler.csi import Volumes, cluster_mounts
 from swarmd.cluster.scheduler.nodes import NodeInfo, host_ports
 from swarmd.cluster.scheduler.volumerules import Requirement
-from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 
 Check: TypeAlias = Callable[[NodeInfo], bool]
 

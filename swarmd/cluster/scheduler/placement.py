@@ -9,6 +9,7 @@ from swarmd import api
 from swarmd.cluster.model.moves import origin_of
 from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.model.transfers import lock_reason
+from swarmd.cluster.scheduler.csi import cluster_mounts
 from swarmd.cluster.scheduler.draft import Draft
 from swarmd.cluster.scheduler.explanations import NO_NODE, RefusalCache, no_node
 from swarmd.cluster.scheduler.filters import Demands, Filter, demands_of, first_failing_filter
@@ -16,7 +17,6 @@ from swarmd.cluster.scheduler.handover import handover_wait
 from swarmd.cluster.scheduler.nodes import NodeInfo, version_of
 from swarmd.cluster.scheduler.spread import levels_of
 from swarmd.cluster.scheduler.successors import Successors
-from swarmd.cluster.scheduler.volumes import cluster_mounts
 from swarmd.cluster.store import View
 
 

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Sequence
 from swarmd import api
 from swarmd.cluster.model.moves import origin_of
 from swarmd.cluster.model.states import is_wanted
+from swarmd.cluster.scheduler.csi import Volumes
 from swarmd.cluster.scheduler.draft import Draft
 from swarmd.cluster.scheduler.explanations import no_node
 from swarmd.cluster.scheduler.filters import demands_of, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import NodeInfo, version_of
-from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import View, slot_key
 
 _State = api.TaskState

@@ -12,6 +12,7 @@ from swarmd.cluster.model import constraints
 from swarmd.cluster.model.extensions import permissions
 from swarmd.cluster.model.names import slot_name
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, is_stopping, swarmd_version
+from swarmd.cluster.scheduler.csi import Volumes, cluster_mounts
 from swarmd.cluster.scheduler.filters import (
     Filter,
     filters_for,
@@ -20,7 +21,6 @@ from swarmd.cluster.scheduler.filters import (
     wanted_plugins,
 )
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, host_ports
-from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 from swarmd.cluster.store import View
 from swarmd.gocompat.units import size_text
 

@@ -6,7 +6,7 @@ import base64
 
 from swarmd import api
 from swarmd.base.timestamps import duration
-from swarmd.cluster.admission import DENY, permanent_tokens
+from swarmd.cluster.jointokens import DENY, permanent_tokens
 from swarmd.engineapi import texts
 from swarmd.engineapi.convert.codecs import PEM, PLAIN_DURATION, Codec, enum
 from swarmd.engineapi.convert.common import Json, numbers, put

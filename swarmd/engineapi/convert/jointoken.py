@@ -6,9 +6,9 @@ from ipaddress import ip_network
 
 from swarmd import api
 from swarmd.base.timestamps import timestamp
-from swarmd.cluster import admission
-from swarmd.cluster.admission import Grant
+from swarmd.cluster import jointokens
 from swarmd.cluster.ca.tokens import JoinToken
+from swarmd.cluster.jointokens import Grant
 from swarmd.engineapi.convert.common import Json, sorted_map, time_text
 from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.errors import bad_request
@@ -26,12 +26,12 @@ def grant_of(fields: Fields, token: JoinToken, now: float) -> Grant:
 
     Raises a 400 `HTTPError`.
     """
-    role = fields.text("Role") or admission.WORKER
+    role = fields.text("Role") or jointokens.WORKER
     ttl, uses = fields.maybe_number("TTL"), fields.maybe_number("Uses", "uint32")
     ttl = TTL_DEFAULT if ttl is None else ttl
     ephemeral = fields.number("Ephemeral")
     hostname, availability = fields.text("Hostname"), fields.text("Availability").lower()
-    if role not in (admission.WORKER, admission.MANAGER):
+    if role not in (jointokens.WORKER, jointokens.MANAGER):
         raise bad_request(f'invalid Role: "{role}", only worker and manager exist')
     if not 0 <= ttl <= TTL_MAX or 0 < ttl < SECOND:
         raise bad_request("a join token must be valid for between one second and ten years")
@@ -39,10 +39,10 @@ def grant_of(fields: Fields, token: JoinToken, now: float) -> Grant:
         raise bad_request(f'invalid Availability: "{availability}"')
     if ephemeral < 0 or 0 < ephemeral < SECOND:
         raise bad_request("an ephemeral node may be away for one second or longer")
-    if role == admission.MANAGER:
+    if role == jointokens.MANAGER:
         _check_manager(ttl, hostname, ephemeral)
     return Grant(
-        secret_hash=admission.secret_hash(token.secret),
+        secret_hash=jointokens.secret_hash(token.secret),
         root_hash=token.digest,
         role=role,
         expires=now + ttl / SECOND if ttl else 0.0,
@@ -80,9 +80,9 @@ def token_json(resource: api.Resource, root_hash: str, now: float) -> Json:
 
     `root_hash` is the digest of the swarm's current root certificates.
     """
-    grant = admission.JOIN_TOKENS.decode(resource.payload)
-    state = admission.state(grant, now)
-    if state == admission.VALID and grant.root_hash != root_hash:
+    grant = jointokens.JOIN_TOKENS.decode(resource.payload)
+    state = jointokens.state(grant, now)
+    if state == jointokens.VALID and grant.root_hash != root_hash:
         state = "old root"
     return {
         "ID": resource.id,

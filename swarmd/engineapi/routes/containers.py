@@ -22,8 +22,8 @@ from swarmd.engineapi.filters import PortFilter
 from swarmd.engineapi.localnetworks import LocalNetworks, show_container
 from swarmd.engineapi.routes import Route, Table
 from swarmd.engineapi.routes.engine import forward_request
-from swarmd.http.filters import Filters
-from swarmd.http.relay import relay
+from swarmd.transport.http.filters import Filters
+from swarmd.transport.http.relay import relay
 
 # Sizes take long to compute, and a restart waits for the container's stop.
 ENGINE_TIMEOUT_SECONDS = 3600.0

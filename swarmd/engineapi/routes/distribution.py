@@ -20,7 +20,7 @@ from swarmd.engineapi.context import Context
 from swarmd.engineapi.errors import HTTPError, bad_request, not_found, unavailable
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.routes.engine import forward_request
-from swarmd.http.errors import Unreachable
+from swarmd.transport.http.errors import Unreachable
 
 AUTH_HEADER = "X-Registry-Auth"
 # Maximum seconds that a look-up takes. After them a service is created without a digest.

@@ -13,7 +13,7 @@ from swarmd.engineapi import texts
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.errors import HTTPError, unavailable
-from swarmd.http.relay import relay
+from swarmd.transport.http.relay import relay
 
 _GET = """
 /containers/json /containers/*/export /containers/*/changes /containers/*/json

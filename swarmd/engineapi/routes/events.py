@@ -23,8 +23,8 @@ from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.timestamps import unix_nanos
 from swarmd.gocompat.strconv import quote
-from swarmd.http.filters import Filters
-from swarmd.http.hijack import when_lost
+from swarmd.transport.http.filters import Filters
+from swarmd.transport.http.hijack import when_lost
 
 logger = logging.getLogger("engineapi")
 

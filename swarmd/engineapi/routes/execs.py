@@ -24,9 +24,9 @@ from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.errors import HTTPError, bad_request, plain
 from swarmd.engineapi.lookups import TASK, find
 from swarmd.engineapi.routes import Table
-from swarmd.http.hijack import Handler, Hijacked, RawInput, when_lost
-from swarmd.rpc.peer import ClosedLocally, Disconnected
-from swarmd.rpc.streams import as_generator
+from swarmd.transport.http.hijack import Handler, Hijacked, RawInput, when_lost
+from swarmd.transport.rpc.peer import ClosedLocally, Disconnected
+from swarmd.transport.rpc.streams import as_generator
 
 STDIN, STDOUT, STDERR, CONTROL = range(4)
 FRAME_BYTES_MAX = 64 << 10

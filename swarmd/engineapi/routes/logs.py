@@ -30,8 +30,8 @@ from swarmd.engineapi.lookups import SERVICE, TASK, find
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.timestamps import go_unix_nanos
 from swarmd.gocompat.strconv import parse_int
-from swarmd.http.hijack import when_lost
-from swarmd.rpc.streams import as_generator
+from swarmd.transport.http.hijack import when_lost
+from swarmd.transport.rpc.streams import as_generator
 
 _CONTENT_TYPE_SINCE = (1, 42)
 _PREFIX = "com.docker.swarm"

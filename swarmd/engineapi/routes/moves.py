@@ -23,9 +23,9 @@ from swarmd.base.labels import DRAIN_LABEL
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.access.policy import owns
 from swarmd.cluster.access.principal import Role
-from swarmd.cluster.controllers.drain import DrainProgress, Step, drains
-from swarmd.cluster.controllers.moving import is_live
-from swarmd.cluster.controllers.rebalance import Preview, local_data, preview
+from swarmd.cluster.controllers.moves.drain import DrainProgress, Step, drains
+from swarmd.cluster.controllers.moves.moving import is_live
+from swarmd.cluster.controllers.moves.rebalance import Preview, local_data, preview
 from swarmd.cluster.model import moves
 from swarmd.cluster.model.moves import DRAIN_TIMEOUT_SECONDS, REBALANCES, Rebalance, RebalanceState
 from swarmd.cluster.model.names import node_name, placed_name, slot_name

@@ -49,9 +49,9 @@ from swarmd.engineapi.localnetworks import (
 from swarmd.engineapi.lookups import NETWORK, find
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.timestamps import time_nanos
-from swarmd.http.errors import Unreachable
-from swarmd.http.filters import Filters
-from swarmd.http.relay import relay
+from swarmd.transport.http.errors import Unreachable
+from swarmd.transport.http.filters import Filters
+from swarmd.transport.http.relay import relay
 
 logger = logging.getLogger("engineapi")
 

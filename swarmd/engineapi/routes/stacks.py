@@ -19,7 +19,7 @@ from swarmd.base.errors import AlreadyExists, InvalidArgument, NotFound
 from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.cluster.access.policy import Need
 from swarmd.cluster.access.principal import Role
-from swarmd.cluster.controllers import outcomes, recording
+from swarmd.cluster.controllers.releases import outcomes, recording
 from swarmd.cluster.model import revisions as model
 from swarmd.cluster.model.revisions import REVISIONS, Revision
 from swarmd.cluster.store.view import View

@@ -27,7 +27,7 @@ from swarmd.engineapi.routes import Table, volumes
 from swarmd.engineapi.routes.moves import blocked_drains
 from swarmd.engineapi.routes.swarm import engine_in_swarm
 from swarmd.gocompat.times import show_time
-from swarmd.http.errors import Unreachable
+from swarmd.transport.http.errors import Unreachable
 
 logger = logging.getLogger("engineapi")
 

@@ -30,7 +30,7 @@ from swarmd.engineapi.convert.task import task_row
 from swarmd.engineapi.errors import bad_request, plain
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.timestamps import unix_nanos
-from swarmd.http.hijack import when_lost
+from swarmd.transport.http.hijack import when_lost
 
 # Maximum seconds for a reader to take the changes of one log entry. A slower one is disconnected.
 WRITE_SECONDS = 30.0

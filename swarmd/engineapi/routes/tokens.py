@@ -11,10 +11,10 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from swarmd.cluster import admission, audit
-from swarmd.cluster.admission import JOIN_TOKENS
+from swarmd.cluster import audit, jointokens
 from swarmd.cluster.audit import search
 from swarmd.cluster.ca.tokens import join_token, parse_token, root_hash
+from swarmd.cluster.jointokens import JOIN_TOKENS
 from swarmd.engineapi import texts
 from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context
@@ -36,7 +36,7 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     grant = grant_of(fields, token, now)
     tokens = context.control().resources(JOIN_TOKENS)
     await tokens.register()
-    stored = await tokens.create(admission.resource_name(token.secret), grant)
+    stored = await tokens.create(jointokens.resource_name(token.secret), grant)
     call.subject = Subject("token", stored.id)
     call.audit.change = search.created(stored.id)
     shown = token_json(stored, grant.root_hash, now)
@@ -67,7 +67,7 @@ async def _permanent_since(context: Context) -> dict[str, str]:
     """
 
     def last_changes(kept: audit.StoredLog) -> dict[str, str]:
-        roles = (admission.MANAGER, admission.WORKER)
+        roles = (jointokens.MANAGER, jointokens.WORKER)
         since = {role: audit.unchanged_since(kept, role) for role in roles}
         return {role: time for role, time in since.items() if time}
 

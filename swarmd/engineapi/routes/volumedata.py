@@ -20,7 +20,7 @@ from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.cluster.access.policy import ADMIN, Need, owns
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.access.profile import stack_of
-from swarmd.cluster.controllers import volumes
+from swarmd.cluster.controllers.volumes import volumes
 from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.transfers import CHUNK_BYTES, TRANSFERS
 from swarmd.cluster.scheduler.bindings import Bindings
@@ -31,7 +31,7 @@ from swarmd.engineapi.context import Context
 from swarmd.engineapi.errors import HTTPError, not_found, plain
 from swarmd.engineapi.lookups import NODE, find
 from swarmd.engineapi.routes import Table
-from swarmd.rpc.streams import as_generator
+from swarmd.transport.rpc.streams import as_generator
 
 log = logging.getLogger(__name__)
 

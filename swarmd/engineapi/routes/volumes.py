@@ -14,8 +14,8 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, SwarmError
-from swarmd.cluster.controllers import volumes
-from swarmd.cluster.controllers.volumes import CopyStatus
+from swarmd.cluster.controllers.volumes import volumes
+from swarmd.cluster.controllers.volumes.volumes import CopyStatus
 from swarmd.cluster.model.names import slot_name
 from swarmd.cluster.model.volumes import BINDINGS, binding_key
 from swarmd.cluster.scheduler.mounts import local_sources

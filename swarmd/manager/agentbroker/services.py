@@ -20,7 +20,7 @@ from swarmd.cluster.store import Action, Batch, Store, View
 from swarmd.manager.agentbroker.agents import Agents, not_listening, why_unreachable
 from swarmd.manager.agentbroker.execs import Exec, Execs
 from swarmd.manager.agentbroker.operations import Operations
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 
 # How long an exec waits for a node that reconnects, as all do after a change of leader.
 RECONNECT_TIMEOUT_SECONDS = 3.0

@@ -1,6 +1,6 @@
 """The service VolumeControl, and the part of a transfer's phases for which nodes are asked.
 
-All decisions are in `cluster.controllers.transfers`. See docs/design/volume-transfers.md.
+All decisions are in `cluster.controllers.volumes.transfers`. See docs/design/volume-transfers.md.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from swarmd import api
 from swarmd.base.aio import Tasks, until, until_true
 from swarmd.base.entropy import Entropy, new_id
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
-from swarmd.cluster.controllers import transfers
-from swarmd.cluster.controllers.transfers import AskNodes
+from swarmd.cluster.controllers.volumes import transfers
+from swarmd.cluster.controllers.volumes.transfers import AskNodes
 from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.transfers import (
     CHUNK_BYTES,
@@ -40,7 +40,7 @@ from swarmd.manager.agentbroker.operations import (
 from swarmd.manager.agentbroker.services import NOT_LEADING, AgentBroker
 from swarmd.manager.interfaces import StoreWriter
 from swarmd.manager.outbox import Outbox
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 
 # How long a listing waits for the sizes.
 SIZES_TIMEOUT_SECONDS = 2.0

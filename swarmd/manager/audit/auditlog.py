@@ -24,8 +24,8 @@ from swarmd.cluster.audit.changes import entries_of
 from swarmd.cluster.store import Action, Batch, Event, Store
 from swarmd.manager.audit.files import AuditFiles
 from swarmd.manager.audit.ratelimit import EntryRate
-from swarmd.rpc.address import host_of
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.address import host_of
+from swarmd.transport.rpc.peer import Peer
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")

@@ -14,7 +14,7 @@ from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.store import Store
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.audit.requestlog import RequestLog
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 
 SEARCH_TIMEOUT_SECONDS = 10.0
 # Timeout for connecting to a manager that Raft considers unreachable. It may just have returned.

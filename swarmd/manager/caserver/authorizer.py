@@ -11,7 +11,7 @@ from collections.abc import Callable
 from swarmd import api
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import Store
-from swarmd.rpc.methods import PACKAGE, Method
+from swarmd.transport.rpc.methods import PACKAGE, Method
 
 # Calls between members are not checked against the stored roles. They are needed to bring this
 # manager's state up to date: a follower that still has its new leader stored as a worker must not

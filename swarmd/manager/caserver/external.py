@@ -32,7 +32,7 @@ from swarmd.cluster.controllers.signer import (
 )
 from swarmd.cluster.store import Transaction
 from swarmd.manager.interfaces import StoreWriter
-from swarmd.net.tls import load_pair
+from swarmd.transport.connections.tls import load_pair
 
 log = logging.getLogger(__name__)
 

@@ -8,12 +8,12 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument
-from swarmd.cluster import admission
-from swarmd.cluster.admission import JOIN_TOKENS, Grant
+from swarmd.cluster import jointokens
 from swarmd.cluster.ca import tokens
 from swarmd.cluster.ca.errors import InvalidJoinToken
+from swarmd.cluster.jointokens import JOIN_TOKENS, Grant
 from swarmd.cluster.store import Transaction, View
-from swarmd.rpc.address import host_of
+from swarmd.transport.rpc.address import host_of
 
 log = logging.getLogger(__name__)
 
@@ -60,11 +60,11 @@ class PresentedToken(Struct, frozen=True):
             _judge_permanent(tx, node)
             return
         resource, grant = self.limited
-        if why := admission.rejection(grant, tx.now, host_of(remote_addr)):
-            state = admission.state(grant, tx.now)
-            reason = OTHER_NETWORK if state == admission.VALID else state
+        if why := jointokens.rejection(grant, tx.now, host_of(remote_addr)):
+            state = jointokens.state(grant, tx.now)
+            reason = OTHER_NETWORK if state == jointokens.VALID else state
             raise JoinRefused(why, reason, resource.id)
-        node.spec.annotations.labels.update(admission.labels_of(resource.id, grant))
+        node.spec.annotations.labels.update(jointokens.labels_of(resource.id, grant))
         if grant.availability in _AVAILABILITIES:
             node.spec.availability = _AVAILABILITIES[grant.availability]
         tx.update(JOIN_TOKENS.updated(resource, grant.spent()))
@@ -84,7 +84,7 @@ def presented_token(view: View, text: str) -> PresentedToken:
         secret = tokens.parse_token(text).secret
     except InvalidJoinToken:
         raise JoinRefused from None
-    resource = JOIN_TOKENS.find(view, admission.resource_name(secret))
+    resource = JOIN_TOKENS.find(view, jointokens.resource_name(secret))
     if resource is not None and JOIN_TOKENS.includes(resource):
         grant = JOIN_TOKENS.decode(resource.payload)
         root = tokens.root_hash(cluster.root_ca.ca_cert) if cluster is not None else ""
@@ -95,8 +95,8 @@ def presented_token(view: View, text: str) -> PresentedToken:
 
 def _judge_permanent(tx: Transaction, node: api.Node) -> None:
     cluster = tx.cluster()
-    rule = admission.permanent_tokens(cluster) if cluster is not None else admission.ALLOW
-    if rule == admission.DENY:
+    rule = jointokens.permanent_tokens(cluster) if cluster is not None else jointokens.ALLOW
+    if rule == jointokens.DENY:
         raise JoinRefused(PERMANENT_DENIED, DENIED)
-    if rule == admission.WARN:
+    if rule == jointokens.WARN:
         log.warning("node %s joins with a permanent join token", node.id)

@@ -7,12 +7,12 @@ import asyncio
 from swarmd import api
 from swarmd.base import metrics
 from swarmd.base.ratelimit import TokenBucket
-from swarmd.cluster.admission.nodes import TOKEN_LABEL
 from swarmd.cluster.audit import REFUSED
+from swarmd.cluster.jointokens.nodes import TOKEN_LABEL
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.audit.ratelimit import EntryRate
 from swarmd.manager.caserver.jointokens import OTHER_HOST, WRONG, JoinRefused
-from swarmd.net.limits import network_of
+from swarmd.transport.connections.limits import network_of
 
 _joins = metrics.counter("joins", "Nodes that asked to join the swarm", "result", "reason")
 

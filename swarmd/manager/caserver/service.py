@@ -36,8 +36,8 @@ from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver.jointokens import JoinRefused, presented_token
 from swarmd.manager.caserver.rejections import RejectedJoins, admitted
 from swarmd.manager.interfaces import StoreWriter
-from swarmd.rpc.address import host_of
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.address import host_of
+from swarmd.transport.rpc.peer import Peer
 
 log = logging.getLogger(__name__)
 

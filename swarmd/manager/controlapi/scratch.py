@@ -11,8 +11,8 @@ from swarmd.cluster.store import Store, Transaction, View
 from swarmd.manager.controlapi.interfaces import ControlDeps
 from swarmd.manager.controlapi.service import Control
 from swarmd.manager.interfaces import not_recorded
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer, RpcClient
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer, RpcClient
 
 T = TypeVar("T")
 

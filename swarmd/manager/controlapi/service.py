@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarmd.manager.controlapi.clusters import ClusterCalls
 from swarmd.manager.controlapi.configs import ConfigCalls
+from swarmd.manager.controlapi.csi import VolumeCalls
 from swarmd.manager.controlapi.extensions import ExtensionCalls
 from swarmd.manager.controlapi.networks import NetworkCalls
 from swarmd.manager.controlapi.nodes import NodeCalls
@@ -11,7 +12,6 @@ from swarmd.manager.controlapi.resources import ResourceCalls
 from swarmd.manager.controlapi.secrets import SecretCalls
 from swarmd.manager.controlapi.services import ServiceCalls
 from swarmd.manager.controlapi.tasks import TaskCalls
-from swarmd.manager.controlapi.volumes import VolumeCalls
 
 
 class Control(

@@ -26,7 +26,7 @@ from swarmd.manager.dispatcher.leaderstate import STOPPED, LeaderState, OnRefuse
 from swarmd.manager.dispatcher.writes import check_description, is_published, shortened
 from swarmd.manager.interfaces import StoreWriter
 from swarmd.manager.raft.node import RaftNode
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 
 MUST_DISCONNECT = "node must disconnect"
 FOREIGN_TASK = "cannot update a task not assigned this node"

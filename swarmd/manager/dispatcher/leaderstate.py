@@ -20,7 +20,7 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import Aborted, PermissionDenied, ResourceExhausted, SwarmError
 from swarmd.base.ratelimit import TokenBucket
 from swarmd.base.timestamps import seconds
-from swarmd.cluster.admission import name_rejection
+from swarmd.cluster.jointokens import name_rejection
 from swarmd.cluster.model.nodes import is_stopping
 from swarmd.cluster.store import Batch, Store, Transaction, View
 from swarmd.cluster.store.kinds import number
@@ -35,7 +35,7 @@ from swarmd.manager.dispatcher.sessions import (
     NodeTable,
 )
 from swarmd.manager.interfaces import StoreWriter
-from swarmd.rpc.auth import GIVE_UP
+from swarmd.transport.rpc.auth import GIVE_UP
 
 log = logging.getLogger(__name__)
 

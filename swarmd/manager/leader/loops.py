@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from swarmd.cluster.allocator import Allocator
-from swarmd.cluster.controllers.autorebalance import AutoRebalancer
-from swarmd.cluster.controllers.binder import VolumeBinder
-from swarmd.cluster.controllers.bindingreaper import BindingReaper
 from swarmd.cluster.controllers.cron import CronController
 from swarmd.cluster.controllers.keymanager import KeyManager
-from swarmd.cluster.controllers.mover import Mover
+from swarmd.cluster.controllers.moves.autorebalance import AutoRebalancer
+from swarmd.cluster.controllers.moves.mover import Mover
 from swarmd.cluster.controllers.orphans import Orphans
+from swarmd.cluster.controllers.releases.revisions import RevisionKeeper
+from swarmd.cluster.controllers.releases.versions import VersionReaper
 from swarmd.cluster.controllers.removal import AbsentNodes
-from swarmd.cluster.controllers.revisions import RevisionKeeper
 from swarmd.cluster.controllers.rolemanager import RoleManager
 from swarmd.cluster.controllers.rotation import Blacklist, RootRotation
 from swarmd.cluster.controllers.signer import Signer
-from swarmd.cluster.controllers.transfers import TransferPlanner
-from swarmd.cluster.controllers.versions import VersionReaper
+from swarmd.cluster.controllers.volumes.binder import VolumeBinder
+from swarmd.cluster.controllers.volumes.bindingreaper import BindingReaper
+from swarmd.cluster.controllers.volumes.transfers import TransferPlanner
 from swarmd.cluster.model.networkkeys import KeyTimes
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.orchestrator.enforcer import ConstraintEnforcer

@@ -25,7 +25,7 @@ from swarmd.base.errors import (
 from swarmd.cluster.store import Action, Batch, Store
 from swarmd.manager.logbroker.routing import Routing, Subscription, check_selector
 from swarmd.manager.outbox import Outbox
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 
 NOT_RUNNING = "broker is not running"
 STOPPED = "context canceled"

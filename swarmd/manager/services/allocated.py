@@ -1,6 +1,6 @@
 """What the managers have allocated in each overlay network, in the form that nodes are told.
 
-Nodes compare gossip records with this: see `swarmd/worker/network/trust.py`.
+Nodes compare gossip records with this: see `swarmd/dataplane/trust.py`.
 """
 
 from __future__ import annotations

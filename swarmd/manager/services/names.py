@@ -14,7 +14,7 @@ from swarmd.base.limits import MIB
 from swarmd.base.ratelimit import LogThrottle
 from swarmd.cluster.store import Batch, Store
 from swarmd.manager.services.allocated import AllocatedNetworks
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 
 log = logging.getLogger(__name__)
 log.addFilter(LogThrottle())

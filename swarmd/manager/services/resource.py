@@ -16,7 +16,7 @@ from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.store import Transaction, View
 from swarmd.manager.interfaces import StoreWriter
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 
 INVALID_ARGUMENT = "invalid argument"
 

@@ -22,13 +22,13 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.nodes import STOPPING_LABEL, is_stopping
 from swarmd.cluster.model.states import has_ended
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 from swarmd.worker.agent.logs import LogBatcher, collect
 from swarmd.worker.agent.requests import Requests
 from swarmd.worker.agent.session import CALL_SECONDS, Session
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
-from swarmd.worker.executor.base import Executor, NoExecutor
+from swarmd.worker.engine.base import Executor, NoExecutor
 
 log = logging.getLogger(__name__)
 

@@ -14,10 +14,10 @@ from collections.abc import AsyncIterator
 from swarmd import api
 from swarmd.base.aio import Tasks, until
 from swarmd.base.errors import InvalidArgument, NotFound, SwarmError
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 from swarmd.worker.agent.session import opened
 from swarmd.worker.agent.worker import Worker
-from swarmd.worker.executor.base import Process
+from swarmd.worker.engine.base import Process
 
 STDIN_WINDOW_BYTES = 1 << 20
 OUTPUT_BYTES_MAX = 128 << 10

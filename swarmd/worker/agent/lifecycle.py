@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.timestamps import timestamp
-from swarmd.worker.executor.base import Container, Health, Phase
+from swarmd.worker.engine.base import Container, Health, Phase
 
 S = api.TaskState
 UNHEALTHY = "dockerexec: unhealthy container"

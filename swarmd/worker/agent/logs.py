@@ -10,7 +10,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks, until
 from swarmd.base.errors import SwarmError
 from swarmd.worker.agent.worker import Worker
-from swarmd.worker.executor.base import Phase
+from swarmd.worker.engine.base import Phase
 
 log = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import SwarmError, Unimplemented
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 from swarmd.worker.agent.execs import serve_exec
 from swarmd.worker.agent.session import CALL_SECONDS, opened
 from swarmd.worker.agent.stats import StatsCollector

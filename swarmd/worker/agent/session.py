@@ -17,7 +17,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks, first_of
 from swarmd.base.errors import DeadlineExceeded, SwarmError, Unavailable, Unimplemented
 from swarmd.base.timestamps import seconds
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 from swarmd.worker.agent.logs import LogBatcher
 
 log = logging.getLogger(__name__)

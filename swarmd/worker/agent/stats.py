@@ -12,7 +12,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import SwarmError
 from swarmd.worker.agent.worker import Worker
-from swarmd.worker.executor.usage import Sample, host_sample, usage_between
+from swarmd.worker.engine.usage import Sample, host_sample, usage_between
 
 log = logging.getLogger(__name__)
 

@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable
 from typing import TypeVar
 
 from swarmd import api
-from swarmd.worker.executor.base import Payloads
+from swarmd.worker.engine.base import Payloads
 
 T = TypeVar("T")
 REMOVE = api.AssignmentChange.REMOVE

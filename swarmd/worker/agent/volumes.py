@@ -9,7 +9,7 @@ from contextlib import aclosing
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import SwarmError
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 from swarmd.worker.agent.session import opened
 from swarmd.worker.executor import Executor
 

@@ -24,7 +24,7 @@ from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.model.volumes import EXCLUSIVE_VOLUMES_LABEL, labelled_volumes
 from swarmd.worker.agent.lifecycle import Action, Step, decide, failed, status_after
 from swarmd.worker.agent.tasks import AssignedTasks
-from swarmd.worker.executor.base import Container, Executor, Health, Phase, TaskFailed
+from swarmd.worker.engine.base import Container, Executor, Health, Phase, TaskFailed
 
 log = logging.getLogger(__name__)
 

@@ -1,6 +1,6 @@
 """Runs the tasks of this node as containers. See README.md."""
 
-from swarmd.worker.executor.base import (
+from swarmd.worker.engine.base import (
     Container,
     Executor,
     Health,
@@ -10,7 +10,7 @@ from swarmd.worker.executor.base import (
     TaskFailed,
     remove_abandoned,
 )
-from swarmd.worker.executor.client import EngineConnector
+from swarmd.worker.engine.client import EngineConnector
 from swarmd.worker.executor.engine import EngineExecutor
 from swarmd.worker.executor.memory import MemoryFiles
 

@@ -8,8 +8,8 @@ from swarmd import api
 from swarmd.base.labels import DOCKER_SOCKETS, SOCKET_LABEL
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.tasksocket import wants_limited_socket
-from swarmd.worker.executor.base import ApiSocket, TaskFailed
-from swarmd.worker.executor.container import Json
+from swarmd.worker.engine.base import ApiSocket, TaskFailed
+from swarmd.worker.engine.container import Json
 
 SOCKET_LOST = "the Docker socket of this task was lost while swarmd was away"
 

@@ -20,9 +20,8 @@ from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.templating import ExpandError, expand_container
-from swarmd.http.jsonclient import segment
-from swarmd.worker.executor.apisocket import check_api_socket, mount_api_socket
-from swarmd.worker.executor.base import (
+from swarmd.transport.http.jsonclient import segment
+from swarmd.worker.engine.base import (
     NO_EXECUTOR,
     ApiSocket,
     Container,
@@ -31,28 +30,29 @@ from swarmd.worker.executor.base import (
     Process,
     TaskFailed,
 )
-from swarmd.worker.executor.client import (
+from swarmd.worker.engine.client import (
     ContainerNotFound,
     EngineConflict,
     EngineConnector,
     translated,
 )
-from swarmd.worker.executor.container import NODE_LABEL, Json, create_request, task_of, unsupported
-from swarmd.worker.executor.endpoints import Endpoints
+from swarmd.worker.engine.container import NODE_LABEL, Json, create_request, task_of, unsupported
+from swarmd.worker.engine.ownership import ContainerRecord, Records, task_by_name
+from swarmd.worker.engine.usage import Sample, container_sample
+from swarmd.worker.executor.apisocket import check_api_socket, mount_api_socket
 from swarmd.worker.executor.fields import discarded, ineffective
 from swarmd.worker.executor.logs import LogReader, query_of
 from swarmd.worker.executor.memory import MemoryFiles
-from swarmd.worker.executor.networks import with_networks
-from swarmd.worker.executor.ownership import ContainerRecord, Records, task_by_name
 from swarmd.worker.executor.payloads import files_of, with_host_owners
 from swarmd.worker.executor.privileges import add_privileges, check_profile, granted
 from swarmd.worker.executor.process import EngineProcess
 from swarmd.worker.executor.pull import pull_image
 from swarmd.worker.executor.status import container_of, finished_at, stopped_from_outside
-from swarmd.worker.executor.tasknetworks import TaskNetworks
-from swarmd.worker.executor.usage import Sample, container_sample
-from swarmd.worker.executor.volumedata import VolumeData
-from swarmd.worker.executor.volumes import check_existing_volumes, create_volumes
+from swarmd.worker.networks.endpoints import Endpoints
+from swarmd.worker.networks.networks import with_networks
+from swarmd.worker.networks.tasknetworks import TaskNetworks
+from swarmd.worker.volumes.volumedata import VolumeData
+from swarmd.worker.volumes.volumes import check_existing_volumes, create_volumes
 
 T = TypeVar("T")
 # Maximum seconds to wait for the engine to stop a container. After that, the request is repeated.

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from swarmd import api
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.networks import is_predefined
-from swarmd.worker.executor.container import HOST, Json, tmpfs_options
+from swarmd.worker.engine.container import HOST, Json, tmpfs_options
 
 # The Docker Engine release that introduced each API version.
 _ENGINES = {(1, 44): 25, (1, 45): 26, (1, 46): 27}

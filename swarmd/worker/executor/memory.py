@@ -14,8 +14,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from swarmd.worker.executor.base import TaskFailed
-from swarmd.worker.executor.ownership import path_below
+from swarmd.worker.engine.base import TaskFailed
+from swarmd.worker.engine.ownership import path_below
 from swarmd.worker.executor.payloads import File
 
 log = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.model.templating import ExpandError, context, expander
 from swarmd.gocompat.template.errors import FunctionError
-from swarmd.worker.executor.base import Payloads, TaskFailed
+from swarmd.worker.engine.base import Payloads, TaskFailed
 
 T = TypeVar("T")
 SECRETS = "/run/secrets"

@@ -12,7 +12,7 @@ from swarmd import api
 from swarmd.base import labels
 from swarmd.cluster.access import profile
 from swarmd.cluster.model.networks import is_ingress
-from swarmd.worker.executor.base import TaskFailed
+from swarmd.worker.engine.base import TaskFailed
 
 _UNMASKED = "systempaths=unconfined"  # docker's CLI handles this option; engines refuse it
 

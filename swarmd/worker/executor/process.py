@@ -23,9 +23,9 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
-from swarmd.http.client import HEAD_BYTES_MAX, REPLY_SECONDS, parse_head, response_parser
-from swarmd.http.jsonclient import JsonClient, segment
-from swarmd.worker.executor.client import translated
+from swarmd.transport.http.client import HEAD_BYTES_MAX, REPLY_SECONDS, parse_head, response_parser
+from swarmd.transport.http.jsonclient import JsonClient, segment
+from swarmd.worker.engine.client import translated
 
 log = logging.getLogger(__name__)
 

@@ -7,10 +7,10 @@ from contextlib import aclosing
 
 from swarmd import api
 from swarmd.base import images
-from swarmd.http.jsonclient import JsonClient
-from swarmd.worker.executor.base import TaskFailed
-from swarmd.worker.executor.client import translated
-from swarmd.worker.executor.dialect import Dialect, has_image
+from swarmd.transport.http.jsonclient import JsonClient
+from swarmd.worker.engine.base import TaskFailed
+from swarmd.worker.engine.client import translated
+from swarmd.worker.engine.dialect import Dialect, has_image
 
 log = logging.getLogger(__name__)
 

@@ -9,7 +9,7 @@ from typing import Any
 from swarmd import api
 from swarmd.gocompat.durations import SECOND
 from swarmd.gocompat.times import parse_time
-from swarmd.worker.executor.base import Container, Health, Phase
+from swarmd.worker.engine.base import Container, Health, Phase
 
 _HEALTH = {"healthy": Health.HEALTHY, "unhealthy": Health.UNHEALTHY}
 _PROTOCOLS = {

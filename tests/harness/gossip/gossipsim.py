@@ -17,10 +17,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from swarmd.base.entropy import SeededEntropy
-from swarmd.gossip.cluster import GossipCluster, SavedCluster, new_name
-from swarmd.gossip.outputs import Packet, StreamMessage
-from swarmd.gossip.tables import EntryKey, EntryValue
-from swarmd.gossip.wire import Address, read_packet, read_stream
+from swarmd.dataplane.gossip.cluster import GossipCluster, SavedCluster, new_name
+from swarmd.dataplane.gossip.outputs import Packet, StreamMessage
+from swarmd.dataplane.gossip.tables import EntryKey, EntryValue
+from swarmd.dataplane.gossip.wire import Address, read_packet, read_stream
 
 
 @dataclass

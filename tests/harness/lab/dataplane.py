@@ -24,9 +24,9 @@ from msgspec.structs import replace
 
 from swarmd.base.errors import Unavailable
 from swarmd.base.programs import PROGRAMS, find_program
-from swarmd.worker.network.client import NetworkClient
-from swarmd.worker.network.layout import Layout
-from swarmd.worker.network.protocol import (
+from swarmd.dataplane.client import NetworkClient
+from swarmd.dataplane.plan.layout import Layout
+from swarmd.dataplane.protocol import (
     Attachment,
     ContainerInterface,
     DataplaneStatus,
@@ -39,7 +39,7 @@ from swarmd.worker.network.protocol import (
     TaskResult,
     TaskState,
 )
-from swarmd.worker.network.requirements import command_line
+from swarmd.dataplane.requirements import command_line
 from tests.harness.lab.daemons import daemon_place
 from tests.harness.lab.engines import gate, require_netns
 from tests.harness.lab.lan import Host, Lan, wait_until

@@ -8,9 +8,9 @@ import ipaddress
 import ssl
 from collections.abc import Callable
 
-from swarmd.net.descriptors import raise_limit
-from swarmd.rpc.limits import Limits
-from swarmd.rpc.tls import probing_context
+from swarmd.transport.connections.descriptors import raise_limit
+from swarmd.transport.rpc.limits import Limits
+from swarmd.transport.rpc.tls import probing_context
 from tests.harness.fakes import h2peer
 
 ROOT_CALL = "CA/GetRootCACertificate"

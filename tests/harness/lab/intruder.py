@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.entropy import SystemEntropy
-from swarmd.gossip import Address, KeyRing, is_reachable
-from swarmd.gossip.keys import SUBSYSTEM
-from swarmd.worker.network import protocol
-from swarmd.worker.network.client import NetworkClient
-from swarmd.worker.network.protocol import Attachment, NodeAttachment, NodeConfig, Port
+from swarmd.dataplane import protocol
+from swarmd.dataplane.client import NetworkClient
+from swarmd.dataplane.gossip import Address, KeyRing, is_reachable
+from swarmd.dataplane.gossip.keys import SUBSYSTEM
+from swarmd.dataplane.protocol import Attachment, NodeAttachment, NodeConfig, Port
 from tests.harness.lab.dataplane import task
 from tests.harness.lab.lan import wait_until
 from tests.harness.lab.overlay import Lab

@@ -24,7 +24,7 @@ from swarmd.node.identity import IdentityClient, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import StateDir
-from swarmd.rpc.client import dial
+from swarmd.transport.rpc.client import dial
 from tests.harness.lab.lan import Host
 
 ROOT = Path(__file__).parents[3]

@@ -191,8 +191,8 @@ class Lab(ExitStack):
 
     def network_services(self, host: str) -> list[int]:
         """Return the process ids of the network services on a host: none or one."""
-        own = self.lan.host(host).processes("swarmd.worker.network")
-        return [pid for pid in own if b"swarmd.worker.network" in _command_line(pid)]
+        own = self.lan.host(host).processes("swarmd.dataplane")
+        return [pid for pid in own if b"swarmd.dataplane" in _command_line(pid)]
 
     def kill_network_service(self, host: str) -> None:
         """Kill the network service of a host (SIGKILL)."""

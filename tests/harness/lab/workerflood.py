@@ -10,8 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from swarmd import api
-from swarmd.rpc.limits import Limits
-from swarmd.rpc.tls import Credentials, client_context
+from swarmd.transport.rpc.limits import Limits
+from swarmd.transport.rpc.tls import Credentials, client_context
 from tests.harness.fakes import h2peer
 
 HEARTBEAT, LOGS = "Dispatcher/Heartbeat", "LogBroker/PublishLogs"

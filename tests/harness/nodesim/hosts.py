@@ -23,7 +23,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.manager.manager import Manager
 from swarmd.node.dependencies import NodeDeps
-from swarmd.node.membership import Membership
+from swarmd.node.runtime import Membership
 from swarmd.node.statedir import NodeSettings, StateDir
 from swarmd.node.swarm import SwarmNode
 

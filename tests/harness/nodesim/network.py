@@ -20,13 +20,13 @@ from google.protobuf.message import Message
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import Code, DeadlineExceeded, SwarmError, Unimplemented, error_for
 from swarmd.cluster.ca import certificates, chains, pem
-from swarmd.net.tlsconnection import UNACKNOWLEDGED_SECONDS
-from swarmd.rpc import backend, methods, tls
-from swarmd.rpc.identity import CertificateSubject, subject_of
-from swarmd.rpc.peer import ClosedLocally, Disconnected, Metadata
-from swarmd.rpc.reconnect import CLOSING, Reconnecting
-from swarmd.rpc.tls import Credentials
-from swarmd.rpc.tunnel import unreachable
+from swarmd.transport.connections.tlsconnection import UNACKNOWLEDGED_SECONDS
+from swarmd.transport.rpc import backend, methods, tls
+from swarmd.transport.rpc.identity import CertificateSubject, subject_of
+from swarmd.transport.rpc.peer import ClosedLocally, Disconnected, Metadata
+from swarmd.transport.rpc.reconnect import CLOSING, Reconnecting
+from swarmd.transport.rpc.tls import Credentials
+from swarmd.transport.rpc.tunnel import unreachable
 from tests.harness.nodesim.hosts import PROCESS, Host, Process
 from tests.harness.virtual import LoopClock
 
@@ -81,7 +81,7 @@ class Network:
     async def dial(
         self, addr: str, credentials: Credentials, *, server_name: str, timeout: float, **_: object
     ) -> Client:
-        """Connect as `rpc.client.dial` does."""
+        """Connect as `transport.rpc.client.dial` does."""
         client = Client(addr, credentials, server_name, timeout, self.clock)
         client.network, client.process = self, PROCESS.get()
         await client.connect()
@@ -89,7 +89,7 @@ class Network:
 
 
 class Port:
-    """Takes the place of `rpc.listener.TlsListener`. It listens on all addresses of its host."""
+    """Takes the place of `TlsListener`. It listens on all addresses of its host."""
 
     def __init__(
         self,

@@ -10,13 +10,13 @@ from typing import Any
 from swarmd import api
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import NotFound, SwarmError, Unavailable
-from swarmd.cluster import admission
+from swarmd.cluster import jointokens
 from swarmd.cluster.ca import tokens
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.cluster.store import edit
 from swarmd.manager.manager import Manager
 from swarmd.node.options import JoinOptions, NodeOptions
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.nodesim.hosts import PROCESS, Host
 from tests.harness.nodesim.safety import TOKEN_USES, CommittedState
 from tests.harness.nodesim.world import World
@@ -61,13 +61,13 @@ class Operator:
             await _update(cluster)
         self._limited_token = tokens.join_token(cluster.root_ca.ca_cert, SeededEntropy(0))
         secret = tokens.parse_token(self._limited_token).secret
-        grant = admission.Grant(admission.secret_hash(secret), uses=TOKEN_USES)
-        await control("CreateExtension", annotations={"name": admission.JOIN_TOKENS.name})
+        grant = jointokens.Grant(jointokens.secret_hash(secret), uses=TOKEN_USES)
+        await control("CreateExtension", annotations={"name": jointokens.JOIN_TOKENS.name})
         await control(
             "CreateResource",
-            annotations={"name": admission.resource_name(secret)},
-            kind=admission.JOIN_TOKENS.name,
-            payload=admission.JOIN_TOKENS.encode(grant),
+            annotations={"name": jointokens.resource_name(secret)},
+            kind=jointokens.JOIN_TOKENS.name,
+            payload=jointokens.JOIN_TOKENS.encode(grant),
         )
 
     async def join(self, host: Host, via: Host, kind: str) -> None:

@@ -71,7 +71,7 @@ class World(logging.Handler):
         numbers: dict[bytes, bytes] = defaultdict(partial(self.rng.randbytes, 8))
         joining_id = NodeCA._joining_id
         replaced = {
-            "swarmd.rpc.server.TlsListener": partial(Port, self.network),
+            "swarmd.transport.rpc.server.TlsListener": partial(Port, self.network),
             "swarmd.manager.manager.dial": self.network.dial,
             "swarmd.base.aio.SerialExecutor.run": hosts.run_inline,
             "socket.socket.connect": lambda _, to: self.demand(False, "bug", f"a socket to {to}"),

@@ -17,7 +17,7 @@ from typing import Any
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from swarmd.cluster.controllers import drain
+from swarmd.cluster.controllers.moves import drain
 from swarmd.cluster.model import constraints, moves
 from swarmd.cluster.model.moves import REBALANCES
 from swarmd.cluster.orchestrator import updatestatus

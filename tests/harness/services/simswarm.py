@@ -18,12 +18,12 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import Entropy, SeededEntropy
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.allocator import Allocator
-from swarmd.cluster.controllers.autorebalance import AutoRebalancer
-from swarmd.cluster.controllers.binder import VolumeBinder
-from swarmd.cluster.controllers.bindingreaper import BindingReaper
 from swarmd.cluster.controllers.cron import CronController
-from swarmd.cluster.controllers.mover import Mover
+from swarmd.cluster.controllers.moves.autorebalance import AutoRebalancer
+from swarmd.cluster.controllers.moves.mover import Mover
 from swarmd.cluster.controllers.orphans import Orphans
+from swarmd.cluster.controllers.volumes.binder import VolumeBinder
+from swarmd.cluster.controllers.volumes.bindingreaper import BindingReaper
 from swarmd.cluster.model.defaults import ingress_network
 from swarmd.cluster.orchestrator import ConstraintEnforcer, Orchestrator, TaskReaper
 from swarmd.cluster.planning import Planner

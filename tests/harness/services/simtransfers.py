@@ -13,14 +13,14 @@ from typing import Any
 from swarmd import api
 from swarmd.base.aio import Tasks, cancel_and_wait, until_true
 from swarmd.base.errors import FailedPrecondition
-from swarmd.cluster.controllers.transfers import AskNodes, TransferPlanner
+from swarmd.cluster.controllers.volumes.transfers import AskNodes, TransferPlanner
 from swarmd.cluster.model.transfers import TRANSFERS, Phase, Transfer
 from swarmd.cluster.planning import Effect
 from swarmd.cluster.scheduler.mounts import mounted_volumes
 from swarmd.manager.agentbroker import AgentBroker, VolumeControl
 from swarmd.manager.leader.reconciler import EffectHandler, Reconciler
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from swarmd.worker.agent.requests import Requests
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
@@ -36,7 +36,7 @@ _Action = api.VolumeOperation.Action
 
 
 class Disk(NoExecutor):
-    """The volumes of one node. It follows the rules of `worker.executor.volumedata`."""
+    """The volumes of one node. It follows the rules of `worker.volumes.volumedata`."""
 
     def __init__(self) -> None:
         self.volumes: dict[str, bytes] = {}

@@ -19,13 +19,13 @@ from swarmctl.__main__ import main
 from swarmctl.stack import compose
 from swarmd import api
 from swarmd.cluster.access.principal import Principal, Role
-from swarmd.cluster.controllers.revisions import RevisionKeeper
-from swarmd.cluster.controllers.versions import VersionReaper
+from swarmd.cluster.controllers.releases.revisions import RevisionKeeper
+from swarmd.cluster.controllers.releases.versions import VersionReaper
 from swarmd.engineapi.authentication import acting_as
-from swarmd.http.server import RawServer
 from swarmd.manager.leader.reconciler import Reconciler
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.http.server import RawServer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.services.layouts import a_node
 from tests.harness.services.simswarm import Behaviour, SimSwarm, running
 from tests.harness.services.watchedplanners import Watched

@@ -8,7 +8,7 @@ from msgspec import Struct
 from swarmd.base.archive.bundle import Bundle
 from swarmd.engineapi.backend import JoinRequest
 from swarmd.node.identity import Request
-from swarmd.worker.executor.base import Payloads
+from swarmd.worker.engine.base import Payloads
 from swarmd.worker.executor.payloads import File
 
 

@@ -15,7 +15,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.parsing import parse
 from swarmd.manager.raft.node.bootstrap import decode_snapshot
 from swarmd.manager.raft.node.proposals import encode_action, encode_request
-from swarmd.rpc import methods
+from swarmd.transport.rpc import methods
 from tests.harness.raft.raftnodes import Group, One
 from tests.harness.waiting import eventually
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmd.base.ratelimit import TokenBucket
-from swarmd.net.limits import network_of
+from swarmd.transport.connections.limits import network_of
 
 
 def test_tokens_run_out_and_come_back() -> None:

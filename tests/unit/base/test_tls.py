@@ -6,8 +6,8 @@ import ssl
 
 import pytest
 
-from swarmd.net.tls import new_context
-from swarmd.rpc.tls import server_context
+from swarmd.transport.connections.tls import new_context
+from swarmd.transport.rpc.tls import server_context
 from tests.wire.rpc_kit import Root
 
 

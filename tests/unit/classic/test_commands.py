@@ -24,8 +24,8 @@ from swarmd.classic.commands.program import program
 from swarmd.classic.commands.tls import contexts
 from swarmd.classic.discovery.registry import is_token
 from swarmd.classic.discovery.server import DiscoveryListen, DiscoveryServer
-from swarmd.http.client import TcpClient
-from swarmd.http.origin import OriginCheck
+from swarmd.transport.http.client import TcpClient
+from swarmd.transport.http.origin import OriginCheck
 from tests.harness.ca.tlsfiles import Authority
 
 

@@ -25,7 +25,7 @@ from swarmd.classic.discovery.connections import ConnectionLimits, granted
 from swarmd.classic.discovery.registry import RegistryLimits, TokenRegistry, is_token
 from swarmd.classic.discovery.server import DiscoveryListen, DiscoveryServer, parse_listen
 from swarmd.gocompat.hostport import join_host_port, split_host_port
-from swarmd.http.client import Head, TcpClient
+from swarmd.transport.http.client import Head, TcpClient
 from tests.harness.ca.tlsfiles import Authority
 
 PATTERNS: list[tuple[str, list[str]]] = [

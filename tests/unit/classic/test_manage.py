@@ -27,7 +27,7 @@ from swarmd.classic.engines.creation import ContainerCreator
 from swarmd.classic.engines.engine import Engine, EngineSettings, EngineStatus
 from swarmd.classic.engines.watchdog import Watchdog
 from swarmd.classic.scheduler.select import ContainerScheduler
-from swarmd.http.client import Head, TcpClient, UnixClient
+from swarmd.transport.http.client import Head, TcpClient, UnixClient
 from tests.harness.fakes.fakeengine import FakeEngine, fake_engines
 from tests.harness.waiting import eventually
 

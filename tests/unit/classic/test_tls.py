@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.http.tls import open_secured, secured
-from swarmd.net import tlsconnection
+from swarmd.transport.connections import tlsconnection
+from swarmd.transport.http.tls import open_secured, secured
 from tests.harness.ca.tlsfiles import Authority
 from tests.harness.fakes.keyupdates import KeyUpdater, needs_library
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL, PROFILE_LABEL
 from swarmd.cluster.access.profile import losses, restrict, violation
-from swarmd.worker.executor.base import TaskFailed
+from swarmd.worker.engine.base import TaskFailed
 from swarmd.worker.executor.privileges import check_profile
 
 OWN = {NAMESPACE_LABEL: "a"}

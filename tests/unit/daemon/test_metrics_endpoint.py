@@ -9,7 +9,7 @@ import pytest
 
 from swarmd.base.metrics import exposition
 from swarmd.daemon.metrics import READERS_MAX, MetricsServer
-from swarmd.http.client import TcpClient
+from swarmd.transport.http.client import TcpClient
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from swarmd.engineapi.filters import (
 )
 from swarmd.engineapi.lookups import NETWORK, NODE, find
 from swarmd.engineapi.timestamps import time_nanos, unix_nanos
-from swarmd.http.filters import Filters
+from swarmd.transport.http.filters import Filters
 from tests.wire.rest_kit import FakeControl
 
 

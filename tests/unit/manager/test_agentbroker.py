@@ -24,14 +24,14 @@ from swarmd.base.errors import (
 from swarmd.cluster.store import Store
 from swarmd.manager.agentbroker import AgentBroker, TaskControl
 from swarmd.manager.agentbroker.execs import EXECS_PER_NODE_MAX
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from swarmd.worker.agent.execs import STDIN_WINDOW_BYTES
 from swarmd.worker.agent.requests import Requests
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
+from swarmd.worker.engine.usage import Sample
 from swarmd.worker.executor import NoExecutor
-from swarmd.worker.executor.usage import Sample
 from tests.harness.manager.localstore import LocalCommitter, LocalWorld
 from tests.harness.virtual import LoopClock, run_virtual
 

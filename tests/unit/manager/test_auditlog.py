@@ -23,7 +23,7 @@ from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.audit.files import AuditFiles
 from swarmd.manager.audit.ratelimit import EntryRate
 from swarmd.manager.caserver import CAServer, NodeCA, rejections
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.ca.ca_kit import CLUSTER_ID, World, report
 from tests.harness.virtual import run_virtual
 from tests.harness.waiting import eventually

@@ -13,10 +13,10 @@ from swarmd import api
 from swarmd.base.clock import ManualClock
 from swarmd.base.limits import CHUNK_BYTES_MAX
 from swarmd.cluster.store import Object, Store, Transaction
+from swarmd.dataplane import protocol
+from swarmd.dataplane.server import REQUEST_SIZE_MAX_BYTES
 from swarmd.manager.services.allocated import NODES_PER_NETWORK_MAX, AllocatedNetworks
 from swarmd.manager.services.names import ServiceNames
-from swarmd.worker.network import protocol
-from swarmd.worker.network.server import REQUEST_SIZE_MAX_BYTES
 from tests.harness.manager.localstore import LocalCommitter, RpcClient
 from tests.harness.virtual import run_virtual
 

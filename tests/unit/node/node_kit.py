@@ -24,7 +24,7 @@ from swarmd.cluster.store import Store
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import IdentityClient, IssuedCertificate
 from swarmd.node.keystore import KeyStore
-from swarmd.node.membership import Membership
+from swarmd.node.runtime import Membership
 from swarmd.node.statedir import NodeSettings, StateDir
 from tests.harness.ca.ca_kit import NOW, World
 from tests.harness.virtual import LoopClock

@@ -8,7 +8,7 @@ from swarmd import api
 from swarmd.base.errors import PermissionDenied, SwarmError, Unavailable
 from swarmd.manager.raft.membership.join import CannotJoin
 from swarmd.node.discovery import fetch_managers
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 from tests.harness.virtual import run_virtual
 
 

@@ -13,8 +13,8 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.store import Store
-from swarmd.gossip import Address
-from swarmd.gossip.memberlist import ClusterMember, State
+from swarmd.dataplane.gossip import Address
+from swarmd.dataplane.gossip.memberlist import ClusterMember, State
 from swarmd.node.gossip import RECHECK_SECONDS, ManagerGossip, contact_addresses
 from tests.harness.manager.localstore import LocalCommitter
 from tests.harness.virtual import run_virtual

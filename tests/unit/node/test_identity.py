@@ -36,9 +36,9 @@ from swarmd.manager.caserver import CA, CAServer, NodeCA
 from swarmd.manager.leader.reconciler import Reconciler
 from swarmd.node.identity import IdentityClient, IssuedCertificate, Request, WrongRoot
 from swarmd.node.remotes import Remotes
-from swarmd.rpc.methods import python_name
-from swarmd.rpc.peer import Peer, RpcClient
-from swarmd.rpc.tls import Credentials
+from swarmd.transport.rpc.methods import python_name
+from swarmd.transport.rpc.peer import Peer, RpcClient
+from swarmd.transport.rpc.tls import Credentials
 from tests.harness.ca.ca_kit import CLUSTER_ID, NOW, State, World
 from tests.harness.virtual import LoopClock, run_virtual
 

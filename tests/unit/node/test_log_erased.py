@@ -19,7 +19,7 @@ from swarmd.manager.raft.wal import RaftDisk
 from swarmd.node.bootstrap import ensure_log_key
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.keystore import KeyStore
-from swarmd.node.membership import Membership
+from swarmd.node.runtime import Membership
 from swarmd.node.statedir import NodeSettings, StateDir
 from tests.harness.ca.ca_kit import World
 from tests.harness.waiting import eventually

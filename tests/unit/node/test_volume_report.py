@@ -8,7 +8,7 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.node.volumes import VolumeReport
-from swarmd.worker.executor.client import EngineConnector
+from swarmd.worker.engine.client import EngineConnector
 
 LISTED = [
     {"Name": "data", "Driver": "local", "Options": None, "Labels": None},

@@ -15,7 +15,7 @@ from swarmd.manager.interfaces import Dial
 from swarmd.manager.raft.membership.join import ask_to_join
 from swarmd.manager.raft.node import MemberChanges, RaftNode
 from swarmd.manager.raft.transport import Peers, RaftMembershipService
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 
 log = logging.getLogger(__name__)
 

@@ -10,9 +10,9 @@ from typing import Protocol
 from swarmd import api
 from swarmd.base.errors import LOST_LEADERSHIP, Code, SwarmError, Unavailable
 from swarmd.manager.interfaces import Dial
-from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
-from swarmd.rpc.identity import KNOWN_MANAGERS
-from swarmd.rpc.peer import Metadata, RpcClient
+from swarmd.manager.raft.transport.membershipservice import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
+from swarmd.transport.rpc.identity import KNOWN_MANAGERS
+from swarmd.transport.rpc.peer import Metadata, RpcClient
 
 log = logging.getLogger(__name__)
 

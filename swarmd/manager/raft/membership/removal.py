@@ -15,7 +15,7 @@ from swarmd.base.errors import SwarmError
 from swarmd.cluster.model.quorum import majority
 from swarmd.manager.raft.node import RaftNode
 from swarmd.manager.raft.node.timers import LEADER_WAIT_TICKS_MAX
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
 

@@ -13,8 +13,8 @@ from swarmd.manager.raft.node.errors import (
     QuorumAtRisk,
     RequestTooLarge,
 )
+from swarmd.manager.raft.node.memberchanges import MemberChanges
 from swarmd.manager.raft.node.members import Members
-from swarmd.manager.raft.node.membership import MemberChanges
 from swarmd.manager.raft.node.proposals import Proposal, encode_action
 from swarmd.manager.raft.node.readindex import Confirmation
 from swarmd.manager.raft.node.transport import NoTransport, Transport

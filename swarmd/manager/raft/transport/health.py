@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.peer import RpcClient
 
 _Status = api.HealthCheckResponse.ServingStatus
 # gRPC's standard health protocol has one more status value than SwarmKit's.

@@ -24,7 +24,7 @@ from swarmd.manager.interfaces import Dial
 from swarmd.manager.raft.transport.chunks import requests_for
 from swarmd.manager.raft.transport.health import check_health
 from swarmd.manager.raft.transport.outbox import Outbox
-from swarmd.rpc.peer import ClosedLocally, Disconnected, RpcClient
+from swarmd.transport.rpc.peer import ClosedLocally, Disconnected, RpcClient
 
 log = logging.getLogger(__name__)
 

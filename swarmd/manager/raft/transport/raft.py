@@ -31,8 +31,8 @@ from swarmd.base.limits import MIB
 from swarmd.base.parsing import parse
 from swarmd.manager.raft.node import NotMember, RaftNode
 from swarmd.manager.raft.transport.transport import Peers
-from swarmd.rpc.peer import Peer
-from swarmd.rpc.streams import as_generator
+from swarmd.transport.rpc.peer import Peer
+from swarmd.transport.rpc.streams import as_generator
 
 log = logging.getLogger(__name__)
 

@@ -23,8 +23,8 @@ from swarmd.manager.raft.transport.peer import (
     PeerCallbacks,
     PeerConnection,
 )
-from swarmd.rpc.address import join, split
-from swarmd.rpc.peer import RpcClient
+from swarmd.transport.rpc.address import join, split
+from swarmd.transport.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
 

@@ -6,7 +6,7 @@ import pytest
 
 from swarmd import api
 from swarmd.base.labels import DEPENDS_ON_LABEL
-from swarmd.cluster.controllers.outcomes import STUCK_SECONDS, judged
+from swarmd.cluster.controllers.releases.outcomes import STUCK_SECONDS, judged
 from swarmd.cluster.model.revisions import Outcome, Revision, pack, recorded_spec
 from swarmd.cluster.orchestrator.tasks import task_template
 from swarmd.cluster.scheduler import Scheduler

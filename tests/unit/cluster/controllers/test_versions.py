@@ -10,7 +10,7 @@ import pytest
 from swarmd import api
 from swarmd.base.errors import Conflict
 from swarmd.base.labels import NAMESPACE_LABEL, VERSION_OF_LABEL
-from swarmd.cluster.controllers.versions import ALL, UNUSED_SECONDS, VersionReaper
+from swarmd.cluster.controllers.releases.versions import ALL, UNUSED_SECONDS, VersionReaper
 from swarmd.cluster.planning import Plan
 from swarmd.cluster.store import Store
 from swarmd.manager.leader.loops import control_loops

@@ -14,9 +14,9 @@ from swarmctl.stack import compose
 from swarmctl.stack.convert import convert
 from swarmd import api
 from swarmd.base.errors import Conflict, FailedPrecondition
-from swarmd.cluster.controllers import transfers, volumes
-from swarmd.cluster.controllers.binder import VolumeBinder
-from swarmd.cluster.controllers.bindingreaper import KEEP_SECONDS, BindingReaper
+from swarmd.cluster.controllers.volumes import transfers, volumes
+from swarmd.cluster.controllers.volumes.binder import VolumeBinder
+from swarmd.cluster.controllers.volumes.bindingreaper import KEEP_SECONDS, BindingReaper
 from swarmd.cluster.model import templating
 from swarmd.cluster.model.restoredvolumes import mark_restored
 from swarmd.cluster.model.states import REJECTED_BY_ENFORCER

@@ -7,9 +7,9 @@ import time
 import pytest
 
 from swarmd import api
+from swarmd.cluster.scheduler.csi import Volumes
 from swarmd.cluster.scheduler.filters import filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import NodeInfo
-from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import Store
 
 

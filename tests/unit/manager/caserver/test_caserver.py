@@ -29,8 +29,8 @@ from swarmd.cluster.store import Store
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
 from swarmd.manager.caserver.service import RENEWALS_BURST
-from swarmd.rpc.methods import find
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.methods import find
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.ca.ca_kit import CLUSTER_ID, State, World
 from tests.harness.manager.localstore import LocalCommitter
 

@@ -12,15 +12,15 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import InvalidArgument, SwarmError
-from swarmd.cluster import admission
-from swarmd.cluster.admission import Grant
+from swarmd.cluster import jointokens
 from swarmd.cluster.ca import tokens
+from swarmd.cluster.jointokens import Grant
 from swarmd.cluster.store import Store, Transaction, edit
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CAServer, NodeCA
 from swarmd.manager.caserver.jointokens import PERMANENT_DENIED, WRONG_TOKEN
 from swarmd.manager.interfaces import StoreWriter
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.ca.ca_kit import CLUSTER_ID, NOW, World
 from tests.harness.raft.raftnodes import Group, One
 from tests.harness.waiting import eventually
@@ -37,15 +37,15 @@ def a_server(store: Store, committer: StoreWriter) -> CAServer:
 def make(text: str, **limits: object) -> Callable[[Transaction], None]:
     """Return a change that stores a token as the REST API does."""
     secret = tokens.parse_token(text).secret
-    grant = replace(Grant(admission.secret_hash(secret), expires=NOW + 60), **limits)
+    grant = replace(Grant(jointokens.secret_hash(secret), expires=NOW + 60), **limits)
 
     def write(tx: Transaction) -> None:
-        if tx.named(api.Extension, admission.JOIN_TOKENS.name) is None:
-            kind = api.Annotations(name=admission.JOIN_TOKENS.name)
+        if tx.named(api.Extension, jointokens.JOIN_TOKENS.name) is None:
+            kind = api.Annotations(name=jointokens.JOIN_TOKENS.name)
             tx.create(api.Extension(id="kind", annotations=kind))
-        resource = api.Resource(id="token1", kind=admission.JOIN_TOKENS.name)
-        resource.annotations.name = admission.resource_name(secret)
-        resource.payload.CopyFrom(admission.JOIN_TOKENS.encode(grant))
+        resource = api.Resource(id="token1", kind=jointokens.JOIN_TOKENS.name)
+        resource.annotations.name = jointokens.resource_name(secret)
+        resource.payload.CopyFrom(jointokens.JOIN_TOKENS.encode(grant))
         tx.create(resource)
 
     return write
@@ -60,7 +60,7 @@ def a_token(world: World, **limits: object) -> str:
 def used(store: Store) -> int:
     resource = store.view().get(api.Resource, "token1")
     assert resource is not None
-    return admission.JOIN_TOKENS.decode(resource.payload).used
+    return jointokens.JOIN_TOKENS.decode(resource.payload).used
 
 
 async def join(service: NodeCA, token: str, csr: bytes = b"csr", peer: Peer = HERE) -> str:

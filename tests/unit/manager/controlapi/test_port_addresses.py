@@ -8,12 +8,12 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import PORT_ADDRESSES_CONSTRAINT, PORT_ADDRESSES_LABEL
 from swarmd.cluster.model.ports import host_addresses
+from swarmd.dataplane.protocol import TaskState
 from swarmd.manager.controlapi.validate_service import check_service_spec
-from swarmd.worker.executor.container import unsupported
-from swarmd.worker.executor.overlay import task_config
-from swarmd.worker.network.protocol import TaskState
+from swarmd.worker.engine.container import unsupported
+from swarmd.worker.networks.overlay import task_config
 from tests.harness.manager.controlapi import a_service_spec
-from tests.unit.worker.executor.test_endpoints import SPEC, a_task
+from tests.unit.worker.networks.test_endpoints import SPEC, a_task
 
 DB, WEB, ADMIN = "127.0.0.1:5432:80/tcp", "192.168.50.3:8080:80/tcp", "127.0.0.1:8080:81/tcp"
 

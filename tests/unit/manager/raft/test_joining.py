@@ -19,8 +19,8 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.manager.raft.membership.join import CannotJoin, ask_to_join, join_group
-from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
-from swarmd.rpc.peer import Disconnected, RpcClient
+from swarmd.manager.raft.transport.membershipservice import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
+from swarmd.transport.rpc.peer import Disconnected, RpcClient
 from tests.harness.virtual import run_virtual
 
 QUORUM = "raft: member cannot be removed, because removing it may result in loss of quorum"

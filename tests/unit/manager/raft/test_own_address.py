@@ -25,7 +25,7 @@ from swarmd.manager.raft.membership.address import MOVE_SECONDS, AddressTaken, O
 from swarmd.manager.raft.membership.join import is_final
 from swarmd.manager.raft.node import Members
 from swarmd.manager.raft.node.members import raft_member
-from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK
+from swarmd.manager.raft.transport.membershipservice import CANNOT_DIAL_BACK
 from tests.harness.raft.raftnodes import Group, One
 from tests.harness.virtual import run_virtual
 from tests.harness.waiting import eventually

@@ -28,7 +28,7 @@ from swarmd.manager.raft.transport.peer import (
     PeerCallbacks,
     PeerConnection,
 )
-from swarmd.rpc.peer import ClosedLocally, Disconnected
+from swarmd.transport.rpc.peer import ClosedLocally, Disconnected
 from tests.harness.virtual import run_virtual
 
 SERVING = api.HealthCheckResponse.ServingStatus.SERVING

@@ -23,9 +23,9 @@ from swarmd.cluster.raft import Role
 from swarmd.manager.leadership import LEADER_WAIT_TICKS_MAX, LEAVE_SECONDS, RaftLeadership
 from swarmd.manager.raft.membership.join import JOIN_SECONDS, CannotJoin, join_group
 from swarmd.manager.raft.node import Confirmation
-from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Disconnected, Peer
+from swarmd.manager.raft.transport.membershipservice import CANNOT_DIAL_BACK
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Disconnected, Peer
 from tests.harness.raft.group import Group
 from tests.harness.virtual import run_virtual
 from tests.wire.rpc_kit import dummy_services

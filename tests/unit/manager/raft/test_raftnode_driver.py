@@ -37,7 +37,7 @@ from swarmd.manager.raft.node.proposals import (
 )
 from swarmd.manager.raft.wal import DiskDamaged, DiskFailed, RaftDisk
 from swarmd.manager.raft.wal.files import Files
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.raft.raftnodes import KEY, Group, One
 from tests.harness.waiting import eventually
 

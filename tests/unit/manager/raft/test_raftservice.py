@@ -16,8 +16,8 @@ from swarmd.manager.raft.node import MemberChanges, NotMember
 from swarmd.manager.raft.node.errors import NodeStopped, QuorumAtRisk
 from swarmd.manager.raft.node.members import Members, raft_member
 from swarmd.manager.raft.transport import RaftMembershipService, RaftService, requests_for
-from swarmd.manager.raft.transport.membership import completed
-from swarmd.rpc.peer import Peer
+from swarmd.manager.raft.transport.membershipservice import completed
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.virtual import run_virtual
 
 PEER = Peer(node_id="joiner", roles=("swarm-manager",), remote_addr="10.0.0.9:40000")

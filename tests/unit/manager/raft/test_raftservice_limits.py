@@ -11,7 +11,7 @@ from swarmd import api
 from swarmd.base.errors import PermissionDenied, ResourceExhausted, SwarmError
 from swarmd.manager.raft.node import NotMember
 from swarmd.manager.raft.transport import raft
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.peer import Peer
 from tests.harness.virtual import run_virtual
 from tests.unit.manager.raft.test_raftservice import (
     PEER,

@@ -12,7 +12,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unavailable
 from swarmd.manager.logbroker.broker import LINES_PER_MESSAGE_MAX
-from swarmd.rpc.limits import Limits
+from swarmd.transport.rpc.limits import Limits
 from swarmd.worker.agent import logs
 from swarmd.worker.agent.logs import LogBatcher, collect
 from swarmd.worker.agent.tasks import AssignedTasks

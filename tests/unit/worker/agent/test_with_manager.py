@@ -11,8 +11,8 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.store import Store, edit
 from swarmd.manager.dispatcher import Dispatcher
 from swarmd.manager.logbroker import Broker
-from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Peer
+from swarmd.transport.rpc.inprocess import InProcess
+from swarmd.transport.rpc.peer import Peer
 from swarmd.worker.agent import Agent
 from tests.harness.manager.localstore import FixedMembers, LocalCommitter, Manager
 from tests.harness.virtual import LoopClock, run_virtual

@@ -14,8 +14,8 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 from swarmd import api
 from swarmd.cluster.model.templating import ExpandError, expand_container
+from swarmd.worker.engine.container import create_request, unsupported
 from swarmd.worker.executor import Payloads, TaskFailed
-from swarmd.worker.executor.container import create_request, unsupported
 from swarmd.worker.executor.fields import discarded, ineffective
 from swarmd.worker.executor.logs import LINE_MAX_BYTES, LogReader
 from swarmd.worker.executor.payloads import File, files_of, with_host_owners

@@ -5,13 +5,8 @@ from __future__ import annotations
 import pytest
 
 from swarmd import api
+from swarmd.worker.engine.container import create_request, security, unsupported, volume_requests
 from swarmd.worker.executor import Health, Phase
-from swarmd.worker.executor.container import (
-    create_request,
-    security,
-    unsupported,
-    volume_requests,
-)
 from swarmd.worker.executor.logs import LogReader
 from swarmd.worker.executor.status import container_of
 

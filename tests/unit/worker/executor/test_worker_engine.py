@@ -24,10 +24,10 @@ from swarmd.cluster.model.networks import ATTACHMENT_LABEL, copy_name
 from swarmd.worker.agent import worker as worker_module
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
+from swarmd.worker.engine.container import LABEL, TASK_LABEL
 from swarmd.worker.executor import EngineConnector, EngineExecutor, MemoryFiles, memory
-from swarmd.worker.executor.container import LABEL, TASK_LABEL
-from swarmd.worker.executor.endpoints import Endpoints
-from swarmd.worker.executor.tasknetworks import TaskNetworks
+from swarmd.worker.networks.endpoints import Endpoints
+from swarmd.worker.networks.tasknetworks import TaskNetworks
 from tests.harness.fakes.taskengine import TaskEngine
 from tests.harness.waiting import eventually
 

@@ -1,0 +1,1 @@
+"""Control loops that move tasks between nodes: drains and rebalances."""

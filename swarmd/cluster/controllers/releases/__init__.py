@@ -1,0 +1,1 @@
+"""Control loops that record the releases of stacks, and judge their outcomes."""

@@ -1,0 +1,1 @@
+"""Diagnostics for `swarmctl network check` and `network inspect --verbose`."""

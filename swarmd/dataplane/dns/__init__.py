@@ -1,0 +1,1 @@
+"""The DNS server of containers, and the names that it serves."""

@@ -1,0 +1,1 @@
+"""How bytes travel between programs: connections with TLS, HTTP and gRPC."""

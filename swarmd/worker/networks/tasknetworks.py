@@ -1,0 +1,186 @@
+"""Takes a task through its networks: connected before its start, published, drained, released."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+from msgspec.structs import replace
+
+from swarmd import api
+from swarmd.cluster.model.extensions import stop_delay
+from swarmd.cluster.model.networks import is_overlay, is_predefined
+from swarmd.dataplane.dns.resolvconf import ResolvConf
+from swarmd.dataplane.ports.sourceports import budget_problem, source_ports
+from swarmd.dataplane.protocol import TaskConfig, TaskState
+from swarmd.transport.http.errors import HTTPError
+from swarmd.transport.http.jsonclient import segment
+from swarmd.worker.engine.base import Container, Health, Phase, TaskFailed
+from swarmd.worker.engine.client import EngineConnector
+from swarmd.worker.networks.attachments import ContainerAttacher
+from swarmd.worker.networks.dns import ContainerDns, redirect_script
+from swarmd.worker.networks.endpoints import Endpoints
+from swarmd.worker.networks.enginenetworks import NetworkCopies
+from swarmd.worker.networks.networks import (
+    Json,
+    LocalEndpoint,
+    interface_fault,
+    node_endpoints,
+    with_options,
+)
+from swarmd.worker.networks.overlay import has_overlay, port_status, task_config
+from swarmd.worker.networks.standalone import copies_of
+
+log = logging.getLogger(__name__)
+
+RUNNING = api.TaskState.RUNNING
+
+
+class TaskNetworks:
+    """The executor's steps that concern networks. `spec` is always the expanded container spec.
+
+    They raise `TaskFailed`, `ValueError` for an unusable network, and the engine's `HTTPError`.
+    """
+
+    def __init__(self, engine: EngineConnector, endpoints: Endpoints) -> None:
+        self._engine = engine
+        self.endpoints = endpoints
+        self.copies = NetworkCopies(engine, endpoints)
+        self.dns = ContainerDns(engine)
+        self.attachments = ContainerAttacher(engine, endpoints, self.copies, self.dns)
+
+    @asynccontextmanager
+    async def prepared(
+        self, task: api.Task, spec: api.ContainerSpec
+    ) -> AsyncIterator[list[LocalEndpoint]]:
+        """Create the task's networks, and keep them while the block creates its container."""
+        endpoints = await self._require(task, spec)
+        with self.copies.pinned(endpoints):
+            await self.copies.ensure(endpoints)
+            yield endpoints
+
+    async def start(
+        self,
+        task: api.Task,
+        spec: api.ContainerSpec,
+        info: Json,
+        start: Callable[[], Awaitable[object]],
+    ) -> None:
+        """Call `start` once the container, whose inspection is `info`, has all its networks.
+
+        Raises `TaskFailed` if the engine then gives it another address or MAC than it was asked to.
+        """
+        await self.copies.start(info, await self._require(task, spec), start)
+        if self.endpoints.applied(task.id):
+            info = await self._engine.calls().get(f"/containers/{segment(info['Id'])}/json")
+            self.verify(task, info)
+            await self.redirect(task, info)
+
+    async def redirect(self, task: api.Task, info: Json) -> None:
+        """Give a running container the rules and routes that it needs, unless that is done.
+
+        swarmd may have ended just after the container's start, so every inspection calls this. A
+        failure ends only a task that is starting.
+        """
+        if applied := self.endpoints.applied(task.id):
+            self.endpoints.note_exposed(task.id, info)
+            try:
+                await self.dns.redirect(task.id, info, redirect_script(*applied, info))
+            except HTTPError as error:
+                if task.status.state < RUNNING:
+                    raise
+                log.warning("%s", error.message)
+
+    def verify(self, task: api.Task, info: Json) -> None:
+        """Raise `TaskFailed` if the container runs without its networks, addresses or MACs."""
+        applied = self.endpoints.applied(task.id)
+        if max(task.desired_state, task.status.state) > RUNNING or not info["State"].get("Running"):
+            return
+        for network in (attachment.network for attachment in task.networks):
+            if not (is_overlay(network) or is_predefined(network) or network.id in copies_of(info)):
+                name = network.spec.annotations.name
+                raise TaskFailed(f"the container is not connected to the network {name}")
+        if applied and (fault := interface_fault(info, applied[1].interfaces)):
+            raise TaskFailed(fault)
+
+    async def dns_for_creation(self, task: api.Task) -> ResolvConf | None:
+        """Return `dns` for `with_networks`; None if the container keeps the engine's settings."""
+        if not has_overlay(task):
+            return None
+        networks = (attachment.network for attachment in task.networks)
+        has_bridge = any(
+            network.driver_state.name == "bridge" and not is_predefined(network)
+            for network in networks
+        )
+        return await self.dns.for_creation(has_bridge=has_bridge)
+
+    async def observe(
+        self,
+        task: api.Task,
+        spec: Callable[[], Awaitable[api.ContainerSpec]],
+        seen: Container | None,
+    ) -> Container | None:
+        """Publish or release a task as its container is now. Returns `seen` with its host ports."""
+        if not has_overlay(task):
+            return seen
+        ending = task.desired_state > RUNNING or task.status.state > RUNNING
+        if seen is None or seen.phase is not Phase.RUNNING:
+            if ending or (seen is not None and seen.phase is Phase.ENDED):
+                await self.release(task.id)
+            return seen
+        if not ending and (reason := self.endpoints.broken.get(task.id)):
+            raise TaskFailed(reason)
+        known = self.endpoints.wanted.get(task.id)
+        draining = known is not None and known.state is TaskState.DRAINING
+        if not (ending or draining or seen.health is Health.UNHEALTHY):
+            state = TaskState.PREPARED if seen.health is Health.PENDING else TaskState.SERVING
+            await self.endpoints.update(await self._config(task, await spec(), state, seen.id))
+        return replace(seen, ports=port_status(self.endpoints.host_ports(task.id)))
+
+    def warnings(self) -> list[str]:
+        """Return what an operator should know about the names and ports of containers."""
+        return [self.dns.warning, *self.attachments.warnings.values()]
+
+    async def drain(self, task: api.Task) -> None:
+        """Take a task out of service, and return when its stop delay is over."""
+        delay = stop_delay(task)
+        if has_overlay(task):
+            await self.endpoints.drain(task.id, delay)
+        elif delay and task.status.state == RUNNING:  # a proxy may find it by its host's port
+            await asyncio.sleep(delay)
+
+    async def release(self, task_id: str) -> None:
+        """Free the addresses and ports of a task whose container has ended."""
+        if await self.endpoints.delete(task_id):
+            await self.copies.remove_unused()
+
+    async def leave(self) -> None:
+        """Remove the engine's copies of the networks of a swarm that this node has left."""
+        self.endpoints.forget()
+        await self.attachments.disconnect_all()
+        await self.copies.remove_unused()
+
+    async def _require(self, task: api.Task, spec: api.ContainerSpec) -> list[LocalEndpoint]:
+        ports = ((port.protocol, port.published_port) for port in task.endpoint.ports)
+        if problem := budget_problem(ports, source_ports()):
+            raise TaskFailed(problem)
+        found = node_endpoints(attachment.network for attachment in task.networks)
+        if has_overlay(task):
+            config = await self._config(task, spec, TaskState.PREPARED)
+            result = await self.endpoints.require(config)
+            found += await self.copies.overlay_endpoints(config, result)
+        dialect = await self._engine.dialect()
+        return [with_options(endpoint, task, dialect) for endpoint in found]
+
+    async def _config(
+        self, task: api.Task, spec: api.ContainerSpec, state: TaskState, container_id: str = ""
+    ) -> TaskConfig:
+        config = task_config(task, spec, state, container_id)
+        if self.endpoints.why_unusable():
+            return config
+        dns = await self.dns_for_creation(task)
+        if dns is None:
+            return replace(config, dns_redirected=True)
+        return replace(config, engine_dns_servers=dns.servers)

@@ -1,0 +1,1 @@
+"""The volumes of this node, and the transfer of their data."""
