@@ -165,8 +165,8 @@ class NodeBackend:
 
         Raises `Unavailable` while the manager is not ready.
         """
-        membership = self._node.membership
-        manager = membership.manager if membership is not None else None
+        runtime = self._node.runtime
+        manager = runtime.manager if runtime is not None else None
         cluster = manager.store.view().cluster() if manager is not None else None
         if cluster is None:
             raise Unavailable(texts.MANAGER_PREPARING)
@@ -190,10 +190,10 @@ class NodeBackend:
 
         Raises `Unavailable` while the manager is not ready.
         """
-        membership, settings = self._node.membership, self._node.settings
-        if membership is None or membership.manager is None:
+        runtime, settings = self._node.runtime, self._node.settings
+        if runtime is None or runtime.manager is None:
             raise Unavailable(texts.MANAGER_PREPARING)
-        known = membership.manager.address.known or settings.advertise_addr
+        known = runtime.manager.address.known or settings.advertise_addr
         return ResolvedAddresses(settings.listen_addr, known, settings.local_addr)
 
     async def move(self, request: MoveRequest) -> None:
@@ -282,8 +282,8 @@ class NodeBackend:
         settings = node.settings
         addr = settings.advertise_addr or settings.local_addr
         error = texts.LOCKED if node.local_state is LocalNodeState.LOCKED else node.error
-        membership = node.membership
-        if membership is None:
+        runtime = node.runtime
+        if runtime is None:
             remotes = (Remote("", settings.remote_addr),) if settings.remote_addr else ()
             return LocalState(
                 node.local_state.value,
@@ -294,12 +294,12 @@ class NodeBackend:
                 remotes=remotes,
                 warning=node.warning,
             )
-        manager = membership.manager
+        manager = runtime.manager
         errors = (  # the first one is shown
             error,
             manager.address.error if manager is not None else "",
-            texts.CERTIFICATE_EARLY if membership.certificate.early else "",
-            membership.host.rejection,
+            texts.CERTIFICATE_EARLY if runtime.certificate.early else "",
+            runtime.host.rejection,
         )
         warnings = (
             node.warning,
@@ -310,13 +310,13 @@ class NodeBackend:
         )
         # The certificate expired while the node was off, so no manager will accept it.
         expired = (
-            membership.certificate.expired
+            runtime.certificate.expired
             and node.local_state is LocalNodeState.PENDING
             and manager is None
         )
         return LocalState(
             state=LocalNodeState.ERROR.value if expired else node.local_state.value,
-            node_id=membership.identity.node_id,
+            node_id=runtime.identity.node_id,
             node_addr=_host(addr),
             # Also true while this node's manager starts or restarts.
             is_manager=(
@@ -330,9 +330,9 @@ class NodeBackend:
             ),
             error=texts.CERTIFICATES_EXPIRED if expired else next(filter(None, errors), ""),
             certificates_expired=expired,
-            remotes=tuple(membership.managers()),
+            remotes=tuple(runtime.managers()),
             warning="; ".join(filter(None, warnings)),
-            removed=membership.host.removed,
+            removed=runtime.host.removed,
         )
 
     def control(self) -> RpcClient:
@@ -340,15 +340,15 @@ class NodeBackend:
         return self._manager().client
 
     def _manager(self) -> Manager:
-        membership = self._node.membership
+        runtime = self._node.runtime
         if (
-            membership is None
-            or membership.manager is None
-            or not membership.manager.ready.is_set()
+            runtime is None
+            or runtime.manager is None
+            or not runtime.manager.ready.is_set()
             or self._node.local_state is not LocalNodeState.ACTIVE
         ):
             raise Unavailable(texts.MANAGER_PREPARING)
-        return membership.manager
+        return runtime.manager
 
     async def events(self) -> AsyncIterator[list[ObjectChange]]:
         """Yield the changes of the store that cause events in the REST API.

@@ -94,14 +94,14 @@ class SwarmMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Compute and yield all metrics. Called by the Prometheus library at each request."""
-        membership = self._node.membership
+        runtime = self._node.runtime
         info = GaugeMetricFamily(
             "swarm_node_info", "Ids of this node and its swarm", labels=["node_id", "swarm_id"]
         )
-        if membership is not None:
-            info.add_metric([membership.identity.node_id, membership.identity.organization], 1)
+        if runtime is not None:
+            info.add_metric([runtime.identity.node_id, runtime.identity.organization], 1)
         yield info
-        manager = membership.manager if membership is not None else None
+        manager = runtime.manager if runtime is not None else None
         yield _gauge("swarm_node_manager", "1 if this node is a manager", manager is not None)
         yield from _of_node(self._node, manager)
         yield from _of_quorum(manager)
@@ -117,11 +117,11 @@ def _of_node(node: SwarmNode, manager: Manager | None) -> Iterator[Metric]:
     for known_state in LocalNodeState:
         state.add_metric([known_state.value], known_state is node.local_state)
     yield state
-    wanted = node.network is not None and node.membership is not None and node.network.is_expected
+    wanted = node.network is not None and node.runtime is not None and node.network.is_expected
     yield _gauge("swarmd_network_expected", "1 if this node should have a network service", wanted)
     periods = {}
-    if node.membership is not None:
-        periods["node"] = (node.membership.identity.not_before, node.membership.identity.not_after)
+    if node.runtime is not None:
+        periods["node"] = (node.runtime.identity.not_before, node.runtime.identity.not_after)
     if manager is not None and (cluster := manager.store.view().cluster()):
         with suppress(SwarmError):
             periods["root"] = chains.validity(chains.parse(cluster.root_ca.ca_cert)[0])

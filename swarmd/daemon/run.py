@@ -128,8 +128,8 @@ async def serve(config: DaemonConfig, reload_config: Callable[[], DaemonConfig])
         await stop.wait()
         log.info("stopping")
         notify("STOPPING=1")
-        if node.membership is not None and not await is_host_stopping():
-            await node.membership.host.agent.announce_stop()
+        if node.runtime is not None and not await is_host_stopping():
+            await node.runtime.host.agent.announce_stop()
         await node.hand_over()
 
 

@@ -18,7 +18,7 @@ from swarmd.worker.executor import Executor
 
 
 class NodeDeps(Struct, frozen=True):
-    """What a membership needs from its machine: clock, network, container engine, and others."""
+    """What a runtime needs from its machine: clock, network, container engine, and others."""
 
     clock: Clock
     entropy: Entropy

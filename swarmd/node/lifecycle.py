@@ -1,4 +1,4 @@
-"""The state machine that decides when a node runs a manager. `Membership` executes it.
+"""The state machine that decides when a node runs a manager. `NodeRuntime` executes it.
 
 The node's certificate decides its role, but its Raft member stops only when it is removed from the
 Raft group. The new certificate and the removal can arrive in either order. See
@@ -32,7 +32,7 @@ class RoleState(Enum):
     REJOINING = auto()  # promoted again: the old member stops, then a new one joins
     AWAITING_ROLE = auto()  # the member has stopped; a demotion or a promotion is due
     AWAITING_CERTIFICATE = auto()  # no new role arrived, so a certificate was requested
-    FAILED = auto()  # a starting node could not join: the membership ends with that error
+    FAILED = auto()  # a starting node could not join: the runtime ends with that error
 
 
 class RoleEvent(Enum):

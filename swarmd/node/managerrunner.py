@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class ManagerRunner:
-    """Runs a `Manager` and the tasks that go with it. `Membership` says when."""
+    """Runs a `Manager` and the tasks that go with it. `NodeRuntime` says when."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class ManagerRunner:
         start: ClusterStart | None,
         alone: bool,
     ) -> None:
-        """`start` and `alone` are those of `Membership`, and hold for the first run only."""
+        """`start` and `alone` are those of `NodeRuntime`, and hold for the first run only."""
         self._state = state
         self._keys = keys
         self._deps = deps

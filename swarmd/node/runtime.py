@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 FIRST_ELECTION_SECONDS = 2.0
 
 
-class Membership:
+class NodeRuntime:
     """This node in one cluster. `run` it once, until cancelled. Its lasting state is on disk."""
 
     def __init__(

@@ -1,7 +1,7 @@
 """This machine as a node: runs the operator's commands and the state machine in `swarmstate`.
 
 `init`, `join`, `leave` and `unlock` are commands of an operator; the REST API calls them. At most
-one membership exists at a time, in a child task of `run`.
+one runtime exists at a time, in a child task of `run`.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from swarmd.node.keystore import KeyStore
 from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.recovery import preview_recovery
 from swarmd.node.remotes import Remotes
-from swarmd.node.runtime import Membership
+from swarmd.node.runtime import NodeRuntime
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.node.swarmstate import (
     JOINS,
@@ -96,7 +96,7 @@ class SwarmNode:
         self._readdress = readdress
         self._executor = SerialExecutor("node-state")
         self._tasks: Tasks | None = None
-        self._membership_task: asyncio.Task[Any] | None = None  # or the task of a pending join
+        self._runtime_task: asyncio.Task[Any] | None = None  # or the task of a pending join
         # Only one command runs at a time. Each has a time limit, so this lock is always released.
         self._command = asyncio.Lock()
         self._state = SwarmState.INACTIVE
@@ -110,9 +110,9 @@ class SwarmNode:
         """True if the last join asked for the availability drain, though the operator did not."""
         self._join_handshake_error = ""  # the error that ended the last join
         self._join_wait_over = asyncio.Event()
-        self.membership: Membership | None = None
+        self.runtime: NodeRuntime | None = None
         self.settings = NodeSettings()
-        self._keys: KeyStore | None = None  # open while a membership runs
+        self._keys: KeyStore | None = None  # open while a runtime runs
 
     @property
     def local_state(self) -> LocalNodeState:
@@ -122,8 +122,8 @@ class SwarmNode:
     @property
     def handshake_error(self) -> str:
         """The error of this node's failing TLS handshakes, now or in its last join; or ""."""
-        if self.membership is not None:
-            return self.membership.host.handshake_error
+        if self.runtime is not None:
+            return self.runtime.host.handshake_error
         return self._join_handshake_error
 
     async def run(self, ready: asyncio.Event) -> None:
@@ -178,7 +178,7 @@ class SwarmNode:
         keys = await self._open_keys(b"")
         has_log = self.is_manager  # without one, a manager has to join the others first
         self._handle(SwarmEvent.START)
-        settled = self._start_membership(keys)
+        settled = self._start_runtime(keys)
         is_sole_manager = await self._is_sole_manager(keys)
         if not (is_sole_manager or (keys.identity().is_manager and has_log)):
             return
@@ -206,8 +206,8 @@ class SwarmNode:
     @property
     def is_manager(self) -> bool:
         """Whether this node is a manager: by its certificate or, if it cannot run, by its log."""
-        if self.membership is not None:
-            return self.membership.identity.is_manager
+        if self.runtime is not None:
+            return self.runtime.identity.is_manager
         return RaftDisk.exists(self._files.raft)
 
     # Commands
@@ -239,16 +239,16 @@ class SwarmNode:
         )
         if network := self._deps.network:
             start = replace(start, ingress_subnet=first_subnet(start, await network.used_subnets()))
-        await self._settled(self._start_membership(keys, start))
+        await self._settled(self._start_runtime(keys, start))
         await self._registered()
         await self._change_settings(settings)
         return start.node_id
 
     async def _registered(self) -> None:
-        membership = self.membership
-        if self._state is SwarmState.ACTIVE and membership is not None:
+        runtime = self.runtime
+        if self._state is SwarmState.ACTIVE and runtime is not None:
             async with asyncio.timeout(READY_SECONDS_MAX):
-                await membership.host.registered.wait()
+                await runtime.host.registered.wait()
 
     async def force_new_cluster(self, settings: NodeSettings) -> str:
         """Make this manager the only one of its cluster; return the node's id.
@@ -274,12 +274,12 @@ class SwarmNode:
     async def _restart(
         self, event: SwarmEvent, keys: KeyStore, settings: NodeSettings, remotes: Sequence[Remote]
     ) -> asyncio.Event:
-        await self._stop_membership()
+        await self._stop_runtime()
         self.settings = settings
         await self._blocking(partial(self._files.save_settings, settings))
         await self._blocking(partial(self._files.save_remotes, remotes))
         self._handle(event)
-        return self._start_membership(keys)
+        return self._start_runtime(keys)
 
     async def backup(self) -> bytes:
         """Return a backup of this manager's current state.
@@ -308,7 +308,7 @@ class SwarmNode:
             try:
                 work = partial(restore_backup, self._files, contents, settings, self._deps.entropy)
                 keys, self.settings = await self._blocking(work)
-                await self._settled(self._start_membership(keys))
+                await self._settled(self._start_runtime(keys))
                 await self._registered()
             except BaseException as error:
                 await self._undo(error)
@@ -342,8 +342,8 @@ class SwarmNode:
 
     async def _change_settings(self, settings: NodeSettings) -> None:
         self.settings = settings
-        if self.membership is not None:
-            self.membership.change_settings(settings)
+        if self.runtime is not None:
+            self.runtime.change_settings(settings)
         await self._blocking(partial(self._files.save_settings, settings))
 
     async def preview_recovery(self) -> RecoveryPreview:
@@ -358,10 +358,10 @@ class SwarmNode:
             raise Unavailable(NO_MANAGER) from error
 
     def _own_manager(self) -> tuple[Manager, KeyStore]:
-        membership = self.membership
-        if membership is None or membership.manager is None or self._keys is None:
+        runtime = self.runtime
+        if runtime is None or runtime.manager is None or self._keys is None:
             raise Unavailable(NO_MANAGER)
-        return membership.manager, self._keys
+        return runtime.manager, self._keys
 
     async def join(self, options: JoinOptions) -> None:
         """Join a cluster; return when this node is registered.
@@ -375,7 +375,7 @@ class SwarmNode:
             wait_over = self._join_wait_over = asyncio.Event()
             task = self._spawn(self._join(options), "node-join")
             task.add_done_callback(lambda _: wait_over.set())
-            self._membership_task = task
+            self._runtime_task = task
         await until(wait_over, READY_SECONDS_MAX)
         if not task.done():
             raise JoinInProgress(self.handshake_error)
@@ -389,9 +389,9 @@ class SwarmNode:
         """Do the whole join. If it fails, undo it and return the error."""
         try:
             keys = await self._certify(options)
-            await self._settled(self._start_membership(keys))
+            await self._settled(self._start_runtime(keys))
         except SwarmError as error:
-            self._membership_task = None  # that is the current task
+            self._runtime_task = None  # that is the current task
             await self._undo(error)
             if isinstance(error, HandshakeFailed):
                 self._join_handshake_error = f"the last join has failed: {error.explanation}"
@@ -427,7 +427,7 @@ class SwarmNode:
         async with self._command:
             await self.hand_over()
             node_id = self._keys.identity().node_id if self._keys is not None else ""
-            await self._stop_membership()
+            await self._stop_runtime()
             executor = self._deps.executor() if self._deps.executor else NoExecutor()
             await executor.abandon(node_id)  # first, so that a crash from here on leaves nothing
             await self._stop_and_delete()
@@ -450,7 +450,7 @@ class SwarmNode:
 
     async def hand_over(self) -> None:
         """Before an orderly stop, let another manager lead if this one does. Takes some seconds."""
-        manager = self.membership.manager if self.membership is not None else None
+        manager = self.runtime.manager if self.runtime is not None else None
         if manager is not None:
             await manager.hand_over()
 
@@ -463,9 +463,9 @@ class SwarmNode:
             except InvalidKEK as error:
                 raise Unauthenticated(WRONG_KEY) from error
             self._handle(SwarmEvent.START)
-            await self._settled(self._start_membership(keys))
+            await self._settled(self._start_runtime(keys))
 
-    # The membership
+    # The runtime
 
     def _handle(self, event: SwarmEvent) -> None:
         before, self._state = self._state, step(self._state, event)
@@ -496,15 +496,13 @@ class SwarmNode:
         await self._blocking(partial(keys.open, kek))
         return keys
 
-    def _start_membership(self, keys: KeyStore, start: ClusterStart | None = None) -> asyncio.Event:
+    def _start_runtime(self, keys: KeyStore, start: ClusterStart | None = None) -> asyncio.Event:
         """Start to take part in a cluster; return an event that is set on success or failure.
 
         `start` holds the first objects of a new cluster.
         """
         self._keys, settled = keys, asyncio.Event()
-        self._membership_task = self._spawn(
-            self._supervise(keys, start, settled), "node-membership"
-        )
+        self._runtime_task = self._spawn(self._supervise(keys, start, settled), "node-runtime")
         return settled
 
     async def _settled(self, settled: asyncio.Event) -> None:
@@ -516,11 +514,11 @@ class SwarmNode:
     async def _supervise(
         self, keys: KeyStore, start: ClusterStart | None, settled: asyncio.Event
     ) -> None:
-        """Run one membership after another, until cancelled or until the state is `FAILED`."""
+        """Run one runtime after another, until cancelled or until the state is `FAILED`."""
         attempt = 0
         while True:
             try:
-                await self._run_membership(keys, start, settled)
+                await self._run_runtime(keys, start, settled)
             except* (SwarmError, OSError) as group:
                 self.error = describe_failure(first_of(group), self.settings.listen_addr)
                 log.error("this node's part in the swarm ended: %s", self.error)
@@ -536,28 +534,28 @@ class SwarmNode:
             await asyncio.sleep(RETRY.delay(attempt, self._deps.entropy))
             start, attempt = None, attempt + 1
 
-    async def _run_membership(
+    async def _run_runtime(
         self, keys: KeyStore, start: ClusterStart | None, settled: asyncio.Event
     ) -> None:
         alone = self._state in STARTS_ALONE
-        membership = Membership(
+        runtime = NodeRuntime(
             self._files, keys, self.settings, self._deps, self._executor, start, alone=alone
         )
-        self.membership = membership
+        self.runtime = runtime
         ready = asyncio.Event()
         try:
             async with Tasks() as tasks:
-                tasks.spawn(membership.run(ready), "membership")
+                tasks.spawn(runtime.run(ready), "runtime")
                 if self._state in JOINS:
-                    tasks.spawn(membership.host.end_if_rejected(), "join-rejection")
-                    tasks.spawn(self._end_wait_at(membership.host.handshakes_fail), "join-stall")
+                    tasks.spawn(runtime.host.end_if_rejected(), "join-rejection")
+                    tasks.spawn(self._end_wait_at(runtime.host.handshakes_fail), "join-stall")
                 await ready.wait()
                 self.error = ""
                 self._handle(SwarmEvent.READY)
                 settled.set()
                 await asyncio.Event().wait()
         finally:
-            self.membership = None
+            self.runtime = None
 
     async def _end_wait_at(self, event: asyncio.Event) -> None:
         await event.wait()
@@ -576,12 +574,12 @@ class SwarmNode:
         await self._leave_networks()
 
     async def _stop_and_delete(self) -> None:
-        await self._stop_membership()
+        await self._stop_runtime()
         await self._blocking(self._files.forget)
         self._reset()
 
-    async def _stop_membership(self) -> None:
-        task, self._membership_task = self._membership_task, None
+    async def _stop_runtime(self) -> None:
+        task, self._runtime_task = self._runtime_task, None
         if task is not None and not task.done():
             await cancel_and_wait(task)
 

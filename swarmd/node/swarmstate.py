@@ -19,7 +19,7 @@ class LocalNodeState(Enum):
 
 
 class SwarmState(Enum):
-    """The state of this node in detail. It also says what happens if the membership fails."""
+    """The state of this node in detail. It also says what happens if the runtime fails."""
 
     INACTIVE = auto()  # the node is in no swarm
     LOCKED = auto()  # its key file needs the unlock key
@@ -29,13 +29,13 @@ class SwarmState(Enum):
     FORCING = auto()  # this manager starts without the others
     STARTING = auto()  # the node resumes from its files
     ACTIVE = auto()  # a worker is registered, or a manager serves
-    RETRYING = auto()  # the membership has failed, and is started again after a pause
+    RETRYING = auto()  # the runtime has failed, and is started again after a pause
     RETRYING_JOIN = auto()  # the same for a join, whose operator still waits for the result
     FAILED = auto()  # nothing is retried: a command is being undone, or the files are unusable
 
 
 class SwarmEvent(Enum):
-    """An operator's command, or what became of the membership."""
+    """An operator's command, or what became of the runtime."""
 
     INIT = auto()
     RESTORE = auto()

@@ -112,9 +112,7 @@ def test_a_removed_member_votes_when_the_leader_dies_before_the_others_know(
         elif missed != "nothing":
             network.cut |= {(a, d), (d, a)}
             await asyncio.sleep(25)
-        a.process.spawn(
-            scenario.operator.set_role(d.membership.identity.node_id, api.NodeRole.WORKER)
-        )
+        a.process.spawn(scenario.operator.set_role(d.runtime.identity.node_id, api.NodeRole.WORKER))
         await eventually(lambda: gone.leaving)
         a.process.kill()
         await eventually(lambda: b.manager.raft.is_leader() or c.manager.raft.is_leader())
@@ -184,8 +182,8 @@ def test_no_node_is_down_when_its_manager_is_cut_off_from_the_leader(
     async def cut(scenario):
         a, _, c, d, *_ = scenario.world.hosts
         await a.process.spawn(scenario.operator.set_heartbeat(heartbeat_seconds))
-        while scenario.network.at(d.membership.host.picker.picked.addr) is not c:
-            d.membership.host.agent.reopen()
+        while scenario.network.at(d.runtime.host.picker.picked.addr) is not c:
+            d.runtime.host.agent.reopen()
             await asyncio.sleep(3)
         await asyncio.sleep(scenario.rng.uniform(6, 9))
         getattr(scenario.network, link).add((c, a))
@@ -193,7 +191,7 @@ def test_no_node_is_down_when_its_manager_is_cut_off_from_the_leader(
             scenario.network.cut.add((a, c))
         await asyncio.sleep(20)
         assert not [line for line in scenario.world.lines if "heartbeat failure" in line]
-        assert scenario.network.at(d.membership.host.picker.picked.addr) is not c
+        assert scenario.network.at(d.runtime.host.picker.picked.addr) is not c
         assert [line for line in scenario.world.lines if "on another manager meanwhile" in line]
 
     if timing == "stock":
@@ -207,7 +205,7 @@ def test_a_demoted_manager_is_not_down_while_it_waits_for_its_certificate(monkey
         a, b, *_ = scenario.world.hosts
         await a.process.spawn(scenario.operator.set_heartbeat(2))
         await asyncio.sleep(20)
-        node_id = b.membership.identity.node_id
+        node_id = b.runtime.identity.node_id
         with monkeypatch.context() as patch:
             patch.setattr(IdentityClient, "obtain", lambda *arguments: asyncio.Future())
             await a.process.spawn(scenario.operator.set_role(node_id, api.NodeRole.WORKER))
@@ -254,16 +252,16 @@ def test_a_manager_recovers_from_a_certificate_that_begins_in_the_future(manager
         scenario.age()
         await scenario.check()
         scenario.world.clock.start -= 80 * 86_400
-        assert a.membership.certificate.early
+        assert a.runtime.certificate.early
         for host in scenario.world.hosts:
             host.process.kill()
         a.start()
         await asyncio.sleep(5)
         if managers > 1:
-            assert a.membership.certificate.early
+            assert a.runtime.certificate.early
             assert await a.process.spawn(scenario.operator.force(a))
         await asyncio.sleep(90)
-        assert not a.membership.certificate.early
+        assert not a.runtime.certificate.early
 
     run_seed(5, [correct_the_clock], managers=managers)
 

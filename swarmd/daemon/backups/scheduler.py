@@ -129,8 +129,8 @@ class BackupScheduler(Collector):
 
     def _ready_manager(self) -> Manager | None:
         """Return this node's manager if it has the swarm's state. It needs no leader."""
-        membership = self._node.membership
-        manager = membership.manager if membership is not None else None
+        runtime = self._node.runtime
+        manager = runtime.manager if runtime is not None else None
         if manager is None or not manager.ready.is_set() or not manager.store.view().cluster():
             return None
         return manager
@@ -138,8 +138,8 @@ class BackupScheduler(Collector):
     def _status(self, options: BackupOptions) -> Status:
         """Return the stored status, unless it is that of another directory, swarm or node."""
         series = self._stored.series  # a locked node cannot read its own id
-        if (membership := self._node.membership) is not None:
-            identity = membership.identity
+        if (runtime := self._node.runtime) is not None:
+            identity = runtime.identity
             series = policy.series_name(identity.organization, identity.node_id)
         if (self._stored.directory, self._stored.series) == (str(options.directory), series):
             return self._stored

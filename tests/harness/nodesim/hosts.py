@@ -23,7 +23,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.manager.manager import Manager
 from swarmd.node.dependencies import NodeDeps
-from swarmd.node.runtime import Membership
+from swarmd.node.runtime import NodeRuntime
 from swarmd.node.statedir import NodeSettings, StateDir
 from swarmd.node.swarm import SwarmNode
 
@@ -55,12 +55,12 @@ class Host:
         return self.addrs[-1]
 
     @property
-    def membership(self) -> Membership | None:
-        return self.process.node.membership if self.process.alive else None
+    def runtime(self) -> NodeRuntime | None:
+        return self.process.node.runtime if self.process.alive else None
 
     @property
     def manager(self) -> Manager | None:
-        return self.membership.manager if self.membership else None
+        return self.runtime.manager if self.runtime else None
 
     def settings(self, remote_addr: str = "") -> NodeSettings:
         return NodeSettings("", remote_addr, "0.0.0.0:2377", self.addr)

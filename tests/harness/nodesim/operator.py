@@ -50,7 +50,7 @@ class Operator:
         await first.process.spawn(self._init(first))
         for host, kind in zip(others, [*["manager"] * (managers - 1), "worker"], strict=False):
             await asyncio.wait([host.process.spawn(self.join(host, first, kind))])
-            self._world.demand(host.membership, "M2", f"{host} cannot join, without any fault")
+            self._world.demand(host.runtime, "M2", f"{host} cannot join, without any fault")
 
     async def _init(self, host: Host) -> None:
         await host.process.node.init(NodeOptions(), host.settings())
@@ -115,7 +115,7 @@ class Operator:
             rng.choice(managers).process.spawn(self.write(f"config{number}"))
             for host in managers:
                 host.process.spawn(self._read(self._written))
-                if (own := host.membership) and own.identity.is_manager:
+                if (own := host.runtime) and own.identity.is_manager:
                     self._kept[own.identity.node_id] = host, own.credentials()
             for node_id, (host, credentials) in self._kept.items():
                 if host.process.alive and self._is_demoted(node_id):

@@ -94,12 +94,12 @@ class Progress:
 
     def _of_node(self, node: api.Node, host: Host, leader: Host) -> Iterator[Duty]:
         yield "S2", f"{host} is ready", node.status.state == api.NodeStatus.READY
-        identity = host.membership.identity if host.membership else None
+        identity = host.runtime.identity if host.runtime else None
         if identity is not None:
             due = identity.not_before + LATEST * (identity.not_after - identity.not_before)
             yield "R3", f"{host} renews its certificate", self._world.clock.now() < due
         root_pem = self._committed.cluster.root_ca.ca_cert
-        for part in (host.membership, host.manager):
+        for part in (host.runtime, host.manager):
             if part is not None:
                 current = (part.credentials().roots_pem or b"").startswith(root_pem)
                 yield "R4", f"the {type(part).__name__} of {host} has dropped the old root", current
@@ -138,15 +138,15 @@ class Progress:
 
     def _reaches(self, host: Host, managers: list[Host]) -> bool:
         """Whether a host knows the address of one of `managers`, and can connect to it."""
-        remotes = host.membership.remotes.all() if host.membership else host.state.remotes()
+        remotes = host.runtime.remotes.all() if host.runtime else host.state.remotes()
         known = [host, *(self._network.at(remote.addr) for remote in remotes)]
         return any(one in known and self._network.connects(host, one) for one in managers)
 
     def _cannot_start(self, host: Host, leader: Host) -> bool:
         """A node that starts as a manager runs its agent only once it has joined the others."""
         started = host.manager and host.manager.ready.is_set()
-        registered = host.membership and host.membership.host.registered.is_set()
-        is_worker = host.membership and not host.membership.identity.is_manager
+        registered = host.runtime and host.runtime.host.registered.is_set()
+        is_worker = host.runtime and not host.runtime.identity.is_manager
         hindered = host.disk_full or not self._network.linked(host, leader)
         return hindered and not (started or registered or is_worker)
 

@@ -162,13 +162,13 @@ class Scenario:
             host.start()
 
     def kill(self) -> object:
-        host = self._pick(lambda host: host.membership)
+        host = self._pick(lambda host: host.runtime)
         host.powered = self.rng.random() < 0.5
         host.process.kill()
         return host, "daemon" if host.powered else "host"
 
     def kill_later(self) -> object:
-        host = self._pick(lambda host: host.membership)
+        host = self._pick(lambda host: host.runtime)
         host.process.steps_left = self.rng.randint(1, 60)
         return host
 
@@ -248,7 +248,7 @@ class Scenario:
         return self.committed.host_of.get(node_id), via
 
     def leave(self) -> object:
-        host = self._pick(lambda host: host.membership and not host.process.node.is_manager)
+        host = self._pick(lambda host: host.runtime and not host.process.node.is_manager)
         host.process.spawn(host.process.node.leave())
         return host
 

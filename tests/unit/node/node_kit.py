@@ -1,4 +1,4 @@
-"""A `Membership` on real files, whose manager and certificate authority are fakes."""
+"""A `NodeRuntime` on real files, whose manager and certificate authority are fakes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from swarmd.cluster.store import Store
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import IdentityClient, IssuedCertificate
 from swarmd.node.keystore import KeyStore
-from swarmd.node.runtime import Membership
+from swarmd.node.runtime import NodeRuntime
 from swarmd.node.statedir import NodeSettings, StateDir
 from tests.harness.ca.ca_kit import NOW, World
 from tests.harness.virtual import LoopClock
@@ -139,7 +139,7 @@ class Kit:
         self.start()
 
     def start(self, unlock_key: bytes = b"") -> None:
-        """Create the membership from the files on disk, as a new daemon does."""
+        """Create the runtime from the files on disk, as a new daemon does."""
 
         async def dial(addr: str, *_: object, **__: object) -> Any:
             return addr
@@ -147,7 +147,7 @@ class Kit:
         self.keys = KeyStore(self.state, SeededEntropy(1))
         self.keys.open(unlock_key)
         deps = NodeDeps(self.clock, SeededEntropy(2), dial, "host")
-        self.node = Membership(self.state, self.keys, NodeSettings(), deps, InlineExecutor())
+        self.node = NodeRuntime(self.state, self.keys, NodeSettings(), deps, InlineExecutor())
         self.host = self.node.host
 
     @property

@@ -28,13 +28,13 @@ def node(
 ) -> Any:
     """Return a node in a given state.
 
-    `alive` says whether its membership is running, `manager` whether that has a manager.
+    `alive` says whether its runtime is running, `manager` whether that has a manager.
     """
     address = SimpleNamespace(known="", error="")
     running = SimpleNamespace(
         address=address, ready=asyncio.Event(), failing_loops=list, handshake_warning=str
     )
-    membership = SimpleNamespace(
+    runtime = SimpleNamespace(
         manager=running if manager else None,
         identity=SimpleNamespace(node_id="id"),
         managers=list,
@@ -49,7 +49,7 @@ def node(
         former_tasks=None,
         settings=NodeSettings(),
         is_manager=is_manager,
-        membership=membership if alive else None,
+        runtime=runtime if alive else None,
     )
 
 
@@ -131,5 +131,5 @@ def test_info_names_the_control_loops_that_keep_failing() -> None:
     leader = node(LocalNodeState.ACTIVE, is_manager=True, alive=True, manager=True)
     backend = NodeBackend(leader)
     assert backend.local().warning == ""
-    leader.membership.manager.failing_loops = lambda: ["scheduler"]
+    leader.runtime.manager.failing_loops = lambda: ["scheduler"]
     assert "keep failing: scheduler;" in backend.local().warning

@@ -50,7 +50,7 @@ def test_managers_that_cannot_be_written_down_are_known_all_the_same(
     async def main() -> None:
         async with Tasks() as tasks:
             kit.host.agent.run = lambda _: asyncio.Event().wait()
-            tasks.spawn(kit.node.run(asyncio.Event()), "membership")
+            tasks.spawn(kit.node.run(asyncio.Event()), "runtime")
             await asyncio.sleep(1)
             with full_disk():
                 kit.node.remotes.observe(Remote("m1", "10.0.0.1:2377"), 10)

@@ -75,7 +75,7 @@ async def test_a_port_in_use_is_told_of_a_join_as_of_an_init(
 
     node = SwarmNode(state, NodeDeps(SystemClock(), SeededEntropy(1), refuse, "host"))
     monkeypatch.setattr(node, "_certify", certify)
-    monkeypatch.setattr(node, "_run_membership", once)
+    monkeypatch.setattr(node, "_run_runtime", once)
     async with Tasks() as tasks:
         ready = asyncio.Event()
         running = tasks.spawn(node.run(ready), "node")
@@ -139,7 +139,7 @@ async def test_killed_at_any_step_of_a_join_it_is_in_no_swarm_or_goes_on(
 
 
 class Waiting:
-    """A membership that is ready, and registered when the test says so."""
+    """A runtime that is ready, and registered when the test says so."""
 
     begun: asyncio.Queue[Waiting]
 
@@ -176,7 +176,7 @@ async def test_killed_at_any_step_of_an_init_it_is_in_no_swarm(
         await ready.wait()
         with monkeypatch.context() as patch:
             patch.setattr("swarmd.node.statedir.write_atomically", copied)
-            patch.setattr(module, "Membership", Waiting)
+            patch.setattr(module, "NodeRuntime", Waiting)
             Waiting.begun = asyncio.Queue()
             init = tasks.spawn(node.init(NodeOptions(), settings), "init")
             (await asyncio.wait_for(Waiting.begun.get(), 10)).registered.set()

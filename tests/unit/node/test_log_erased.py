@@ -19,7 +19,7 @@ from swarmd.manager.raft.wal import RaftDisk
 from swarmd.node.bootstrap import ensure_log_key
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.keystore import KeyStore
-from swarmd.node.runtime import Membership
+from swarmd.node.runtime import NodeRuntime
 from swarmd.node.statedir import NodeSettings, StateDir
 from tests.harness.ca.ca_kit import World
 from tests.harness.waiting import eventually
@@ -92,8 +92,8 @@ async def test_a_worker_that_starts_erases_the_log_it_still_has(state: StateDir)
 
     deps = NodeDeps(SystemClock(), SeededEntropy(4), dial, "host")
     executor = SerialExecutor("node-state")
-    membership = Membership(state, keys, NodeSettings(), deps, executor)
-    task = asyncio.get_running_loop().create_task(membership.run_lifecycle(asyncio.Event()))
+    runtime = NodeRuntime(state, keys, NodeSettings(), deps, executor)
+    task = asyncio.get_running_loop().create_task(runtime.run_lifecycle(asyncio.Event()))
     await eventually(lambda: not RaftDisk.exists(state.raft) and not keys.file().dek)
     await cancel_and_wait(task)
     executor.close()
