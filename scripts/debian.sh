@@ -20,6 +20,7 @@ PACKAGES=(
   busybox-static ca-certificates chromium-headless-shell curl git jq libatomic1 libstdc++6 make openssl
   python3-venv systemd tmux
   conntrack iproute2 iptables nftables
+  acl attr restic rsync
   docker.io docker-buildx docker-cli docker-compose
   aardvark-dns catatonit netavark podman
 )
