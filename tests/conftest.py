@@ -10,6 +10,7 @@ a deadline: on a busy machine any of them may take a while once.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -46,9 +47,30 @@ FIRST_STAGE = {
 }
 
 
-@pytest.hookimpl(tryfirst=True)  # before `-m` selects by markers
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--shuffle", metavar="SEED", help="run the modules, and the tests of each, in random order"
+    )
+
+
+def shuffle(items: list[pytest.Item], seed: str) -> None:
+    """Shuffle the modules, and the tests within each.
+
+    A test's rank depends only on the seed and its name, so a module that runs by itself has the
+    same order as in the whole suite.
+    """
+
+    def rank(name: str) -> bytes:
+        return sha256(f"{seed} {name}".encode()).digest()
+
+    items.sort(key=lambda item: (rank(item.nodeid.partition("::")[0]), rank(item.nodeid)))
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects, and before pytest groups by fixtures
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark the slow tests that do not belong to the first stage as `extended`."""
+    if seed := config.getoption("shuffle"):
+        shuffle(items, seed)
     for item in items:
         test = item.nodeid.removeprefix("tests/")
         module = test.partition("::")[0]
