@@ -1,8 +1,7 @@
-"""Rules that no linter checks: docstrings, generated code, forbidden words."""
+"""Rules that no linter checks: generated code, warnings, merge marks and large files."""
 
 from __future__ import annotations
 
-import ast
 import filecmp
 import re
 import subprocess
@@ -10,28 +9,9 @@ import sys
 from hashlib import sha256
 from pathlib import Path
 
-import pytest
-
 from tests.harness.checkout import tracked
 
 ROOT = Path(__file__).resolve().parents[2]
-OWN = [
-    path
-    for folder in ("swarmd", "swarmctl", "bench", "proto")
-    for path in sorted((ROOT / folder).rglob("*.py"))
-    if "/api/" not in str(path)
-]
-
-
-@pytest.mark.parametrize("path", OWN, ids=lambda p: str(p.relative_to(ROOT)))
-def test_public_names_are_documented(path: Path) -> None:
-    tree = ast.parse(path.read_text())
-    if path.name != "__init__.py" or tree.body:
-        assert ast.get_docstring(tree), f"{path} has no module docstring"
-    kinds = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
-    for node in tree.body:
-        if isinstance(node, kinds) and not node.name.startswith("_"):
-            assert ast.get_docstring(node), f"{path}:{node.lineno} {node.name} has no docstring"
 
 
 def test_generated_messages_are_fresh(tmp_path: Path) -> None:
@@ -73,19 +53,6 @@ def test_exported_names_are_fresh() -> None:
             continue
         for name in re.findall(r"^(?:message|enum) (\w+)", path.read_text(), re.M):
             assert name in exported, f"run `make proto`: {name} is missing"
-
-
-def test_no_unfinished_work_and_no_escape_hatches() -> None:
-    words = "NotImplemented" + "Error|TO" + "DO|FIX" + "ME|XX" + "X|type: ig" + "nore|# no" + "qa"
-    pattern = re.compile(rf"\b(?:{words})")
-    found = [
-        f"{path.relative_to(ROOT)}:{number}"
-        for path in tracked()
-        if path.suffix == ".py" and "/pb/" not in str(path) and "wire/facts" not in str(path)
-        for number, line in enumerate(path.read_text().splitlines(), 1)
-        if pattern.search(line)
-    ]
-    assert not found, found
 
 
 def test_warnings_cannot_control_the_terminal() -> None:

@@ -22,9 +22,11 @@ _Named = TypeVar("_Named", api.Resource, api.Extension)
 class Reader(Protocol):
     """The part of the store's `View` that is needed here."""
 
-    def named(self, kind: type[_Named], name: str) -> _Named | None: ...
+    def named(self, kind: type[_Named], name: str) -> _Named | None:
+        """Return the object with this name, if there is one."""
 
-    def by(self, kind: type[api.Resource], index: str, key: str) -> Sequence[api.Resource]: ...
+    def by(self, kind: type[api.Resource], index: str, key: str) -> Sequence[api.Resource]:
+        """Return the resources that the index lists under `key`."""
 
 
 class ResourceKind(Struct, Generic[T], frozen=True):

@@ -47,6 +47,7 @@ class RawServer(web.Server):
         return cls(runner.server.request_handler, request_factory=runner.server.request_factory)
 
     def __call__(self) -> Handler:
+        """Return the protocol for a new connection."""
         return Handler(self, loop=self._loop, **self._kwargs)
 
     def hang_up(self) -> None:
