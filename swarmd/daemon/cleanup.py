@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 
 
 def clean_up(config: DaemonConfig) -> None:
-    """Remove the containers of tasks, the engine's copies of networks, and all devices and rules.
+    """Remove the containers of tasks, the engine networks, and all devices and rules.
 
     The node stays a member of its swarm, and its named volumes stay. Raises `SwarmError` if the
     daemon runs, or if something is left.

@@ -1,6 +1,6 @@
 """The swarm's networks on this node, shown as a Docker Engine node shows them.
 
-The engine knows only copies of them, under other names and ids (`model.networks.copy_name`). The
+The engine knows them only under other names and ids (`model.networks.engine_name`). The
 functions here restore the swarm's names and ids in its responses; `LocalNetworks` is what the
 routes need from the node.
 """
@@ -186,10 +186,10 @@ def _bindings(ports: Iterable[PublishedPort]) -> dict[str, list[Json]]:
     return found
 
 
-def as_original(copy: Json) -> Json:
-    """Return the engine's copy of a network under the name and id that it has in the swarm."""
-    original = original_of(copy["Name"])
-    return copy | {"Name": original[0], "Id": original[1], "Scope": "swarm"} if original else copy
+def as_original(local: Json) -> Json:
+    """Return an engine network under the name and id that it has in the swarm."""
+    original = original_of(local["Name"])
+    return local | {"Name": original[0], "Id": original[1], "Scope": "swarm"} if original else local
 
 
 def balancer_endpoint(attachment: api.NetworkAttachment) -> dict[str, Json]:

@@ -175,8 +175,8 @@ def test_task_waits_for_an_address_that_a_container_still_holds(lab: Lab) -> Non
     wait_until("it has an address", lambda: lab.error_of("second", "pending"))
     [task] = lab.tasks("second")
     address = task["NetworksAttachments"][0]["Addresses"][0].partition("/")[0]
-    [copy] = engine.docker("network", "ls", "--format={{.Name}}", "-f=name=tight").stdout.split()
-    holder = ("--name=holder", f"--network={copy}", f"--ip={address}", "--stop-timeout=0")
+    [local] = engine.docker("network", "ls", "--format={{.Name}}", "-f=name=tight").stdout.split()
+    holder = ("--name=holder", f"--network={local}", f"--ip={address}", "--stop-timeout=0")
     engine.docker("run", "--detach", *holder, "busybox", "sleep", "999")
     manager.docker("node", "update", "--label-add=go=1", "w")
 

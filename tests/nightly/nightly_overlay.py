@@ -157,7 +157,9 @@ def test_stack_files_and_the_mesh_with_podman(lab: Lab) -> None:
     manager.docker("service", "rm", "web")
     for engine in lab.engines.values():
         listing = lambda engine=engine: engine.docker("network", "ls").stdout  # noqa: E731
-        wait_until("no copy is left", lambda listing=listing: ".swarmd-" not in listing(), 60)
+        wait_until(
+            "no engine network is left", lambda listing=listing: ".swarmd-" not in listing(), 60
+        )
 
 
 @pytest.mark.parametrize("limit", [(), ("--label=swarmd.socket=viewer",)], ids=["admin", "viewer"])
@@ -530,6 +532,6 @@ def test_a_stack_is_deployed_again_at_once_and_leaves_nothing(lab: Lab) -> None:
         lab.deploy("two-networks")
         assert lab.verdict("two-networks") == "PASS"
         lab.manager.docker("stack", "rm", "two-networks")
-    wait_until("no copy is left", lambda: not any(".swarmd-" in x for x in made()), 60)
+    wait_until("no engine network is left", lambda: not any(".swarmd-" in x for x in made()), 60)
     device = re.compile(r"^sw....v[0-9]+", re.MULTILINE)
     wait_until("only ingress is left", lambda: not any(map(device.search, made())), 30)

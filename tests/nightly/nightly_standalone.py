@@ -186,7 +186,7 @@ def test_a_container_of_a_committed_image_is_not_taken_for_the_original(lab: Lab
     [
         ("plain", 8007, ["connect back", "disconnect plain", "connect plain"]),
         ("--internal closed", 8008, ["connect back", "connect own", "disconnect own"]),
-        ("zzzz", 8009, ["connect back", "disconnect back"]),  # it sorts after the overlay's copy
+        ("zzzz", 8009, ["connect back", "disconnect back"]),  # it sorts after the overlay
         ("first", 8010, ["connect back", "disconnect first", "connect swarm-bridge"]),
         ("zzzy", 8011, ["connect back", "connect swarm-closed", "disconnect back"]),
         ("zzzx", 8012, ["connect back", "connect swarm-bridge", "disconnect back"]),

@@ -15,7 +15,7 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition
-from swarmd.cluster.model.networks import copy_name
+from swarmd.cluster.model.networks import engine_name
 from swarmd.engineapi import texts
 from swarmd.engineapi.backend import ObjectChange
 from swarmd.engineapi.engine import Connection, EngineClient, Head
@@ -212,8 +212,8 @@ async def test_lists_are_merged_and_the_cluster_wins(tmp_path: Path) -> None:
 async def test_only_a_worker_shows_what_is_left_of_a_removed_network(tmp_path: Path) -> None:
     async with both(tmp_path) as (rest, engine):
         for name in ("net1", "removed"):
-            copy = copy_name(name, name[0] * 25)
-            engine.networks.append({"Name": copy, "Id": name[0] * 64, "Scope": "local"})
+            local = engine_name(name, name[0] * 25)
+            engine.networks.append({"Name": local, "Id": name[0] * 64, "Scope": "local"})
         assert names(await rest.get("/networks")) == ["net1", "ingress", "bridge"]
         assert (await rest.get("/networks/net1"))["Id"] == NET1
         assert (await rest.call("GET", "/networks/removed")).status == 404

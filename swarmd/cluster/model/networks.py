@@ -17,9 +17,9 @@ ATTACHMENT_LABEL = "swarmd.attachment"
 REQUESTED_LABEL = "swarmd.attachment.requested"
 _SUFFIX = r"\.swarmd-([0-9a-z]{25})(-[0-9]+)?"
 # Docker Engine gives a container the default route, and its published ports, by the network whose
-# name sorts first. This prefix makes the copy of an overlay network sort after other networks.
-OVERLAY_COPY_PREFIX = "zzz-overlay."
-_COPY = re.compile(f"(?:{re.escape(OVERLAY_COPY_PREFIX)})?(.+){_SUFFIX}")
+# name sorts first. This prefix makes the engine network of an overlay sort after the others.
+OVERLAY_PREFIX = "zzz-overlay."
+_ENGINE_NAME = re.compile(f"(?:{re.escape(OVERLAY_PREFIX)})?(.+){_SUFFIX}")
 # The last label is a number or a task's id, so neither a top-level domain nor a network's name.
 _INSIDE_NAME = re.compile(r"[^.]+|.*\.([0-9]+|[0-9a-z]{25})")
 _DOMAINS_MAX = 32  # each name in the gossip is compared with all of them
@@ -131,23 +131,23 @@ def is_supported(network: api.Network) -> bool:
     return is_predefined(network) or network.driver_state.name in drivers
 
 
-def copy_name(name: str, network_id: str, subnet: int = 0) -> str:
-    """Return what the engine of a swarmd node calls its copy of a swarm network.
+def engine_name(name: str, network_id: str, subnet: int = 0) -> str:
+    """Return the name of an engine network: the local network that stands for a swarm network.
 
-    An overlay network has a copy for each subnet. The name marks a copy, because an engine refuses
-    labels together with `--config-from`. It also keeps the copy apart from a local network, and
+    An overlay network has one for each subnet. The name marks it, because an engine refuses
+    labels together with `--config-from`. It also keeps it apart from a local network, and
     from an earlier swarm network, of the same name. That of an overlay network also gets
-    `OVERLAY_COPY_PREFIX`.
+    `OVERLAY_PREFIX`.
     """
     return f"{name}.swarmd-{network_id}" + (f"-{subnet}" if subnet else "")
 
 
-def without_copy_names(text: str) -> str:
+def with_swarm_names(text: str) -> str:
     """Return an engine's error text with the names that the user knows the networks by."""
-    return re.sub(_SUFFIX, "", text).replace(OVERLAY_COPY_PREFIX, "")
+    return re.sub(_SUFFIX, "", text).replace(OVERLAY_PREFIX, "")
 
 
 def original_of(local_name: str) -> tuple[str, str] | None:
-    """Return name and id of the swarm network that `local_name` is a copy of; None for no copy."""
-    match = _COPY.fullmatch(local_name)
+    """Return name and id of the swarm network that `local_name` stands for, or None."""
+    match = _ENGINE_NAME.fullmatch(local_name)
     return (match[1], match[2]) if match else None

@@ -26,7 +26,7 @@ from dns.rdtypes.ANY.PTR import PTR
 from msgspec import Struct
 
 from swarmd.base.entropy import Entropy, pick
-from swarmd.cluster.model.networks import without_copy_names
+from swarmd.cluster.model.networks import with_swarm_names
 from swarmd.dataplane.dns.resolvconf import SEARCH_DOMAIN, ResolvConf
 from swarmd.dataplane.protocol import RETURN_PORTS, NamedService, TaskConfig
 from swarmd.dataplane.records import NetworkRecords
@@ -186,8 +186,8 @@ def respond(
     if question.rdclass == RdataClass.IN:
         if (address := _reversed(name)) and any(address in subnet for subnet in scope.subnets):
             return _respond_reverse(response, address, scope, zones)
-        # The engine's reverse names end with the name of its copy, and programs pass them on.
-        plain_name = without_copy_names(name).removesuffix(f".{SEARCH_DOMAIN}")
+        # The engine's reverse names end with the engine network's name, and programs pass them on.
+        plain_name = with_swarm_names(name).removesuffix(f".{SEARCH_DOMAIN}")
         if found := _find(dict(scope.links).get(plain_name, plain_name), scope, zones):
             own_name, addresses = found
             if question.rdtype in _LOCAL_TYPES or "." not in own_name.removeprefix("tasks."):

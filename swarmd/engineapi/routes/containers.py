@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 from aiohttp import web
 
-from swarmd.cluster.model.networks import original_of, without_copy_names
+from swarmd.cluster.model.networks import original_of, with_swarm_names
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
@@ -42,7 +42,7 @@ def _in_swarm(handler: _Handler) -> Route:
         try:
             return await handler(call, context.engine, networks)
         except HTTPError as error:
-            raise HTTPError(error.status, without_copy_names(error.message)) from error
+            raise HTTPError(error.status, with_swarm_names(error.message)) from error
 
     return route
 
@@ -77,7 +77,7 @@ async def list_containers(context: Context, call: RestCall) -> web.StreamRespons
     own_keys = {"is-task", *ports.keys}.intersection(filters)
     passed = {key: filters.get(key) for key in filters if key not in own_keys}
     if "network" in passed:
-        passed["network"] = await _with_copies(engine, passed["network"])
+        passed["network"] = await _with_engine_names(engine, passed["network"])
     query = dict(call.query)
     query["filters"] = json.dumps({key: dict.fromkeys(passed[key], True) for key in passed})
     wanted, limit = _wanted_kinds(filters), None
@@ -104,7 +104,7 @@ def _wanted_kinds(filters: Filters) -> set[bool | None]:
     return wanted
 
 
-async def _with_copies(engine: EngineClient, terms: list[str]) -> list[str]:
+async def _with_engine_names(engine: EngineClient, terms: list[str]) -> list[str]:
     """Return the names or ids `terms`, and the engine's names of the swarm networks among them."""
     found = list(terms)
     for network in await engine.get_json("/networks") or []:

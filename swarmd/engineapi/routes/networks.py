@@ -2,7 +2,7 @@
 
 Swarm-scoped networks are created and removed through Control, all others by the engine. Inspecting
 one that is in use on this node shows its containers and peers; lists show the cluster's view
-(moby network_routes.go). The engine's copies of swarm networks appear as their originals.
+(moby network_routes.go). The engine networks appear as their originals.
 """
 
 from __future__ import annotations
@@ -322,7 +322,7 @@ async def remove(context: Context, call: RestCall) -> web.StreamResponse:
     names = {
         network["Id"]: str(network["Name"])
         for network in local
-        # The engine's copy of the routing mesh never matches by name.
+        # The engine network of the routing mesh never matches by name.
         if network["Id"].startswith(call.ident) or not network.get("Ingress")
     }
     names |= {network.id: network.spec.annotations.name for network in cluster.values()}

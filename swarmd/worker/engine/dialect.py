@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.base import images
-from swarmd.cluster.model.networks import OVERLAY_COPY_PREFIX
+from swarmd.cluster.model.networks import OVERLAY_PREFIX
 from swarmd.transport.http.errors import HTTPError
 from swarmd.transport.http.jsonclient import JsonClient, segment
 from swarmd.worker.engine.base import TaskFailed
@@ -62,11 +62,11 @@ class Dialect(Struct, frozen=True):
         return self.api_version >= (1, 44)
 
     def macvlan_options(self, parent: str, mode: str) -> dict[str, str]:
-        """Return the driver options for the copy of an overlay network."""
+        """Return the driver options for the engine network of an overlay."""
         return {"parent": parent, "macvlan_mode": mode}
 
     def macvlan_pool(self, subnet: str, gateway: str) -> dict[str, str]:
-        """Return the entry of `IPAM.Config` for the copy of an overlay network.
+        """Return the entry of `IPAM.Config` for the engine network of an overlay.
 
         Its range leaves no address for a container that is started on the engine by hand.
         """
@@ -156,7 +156,7 @@ class PodmanDialect(Dialect, frozen=True):
     async def create_network(self, calls: JsonClient, request: Json) -> str:
         """Use Podman's own API for the option `metric`, which the compatible one would drop."""
         options = dict(request["Options"])
-        if not request["Name"].startswith(OVERLAY_COPY_PREFIX) or "metric" not in options:
+        if not request["Name"].startswith(OVERLAY_PREFIX) or "metric" not in options:
             return await super().create_network(calls, request)
         [pool] = request["IPAM"]["Config"]
         body = {

@@ -274,7 +274,7 @@ class EngineExecutor:
         self._files.remove(task_id)
         with translated():
             await self._networks.endpoints.delete(task_id)
-            await self._networks.copies.remove_unused()
+            await self._networks.engine_networks.remove_unused()
         self._records.delete(task_id)
 
     async def tasks(self, node_id: str) -> list[str]:

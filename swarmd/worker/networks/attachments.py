@@ -30,7 +30,7 @@ from swarmd.cluster.model.networks import (
     ipv6_problem,
     is_supported,
     original_of,
-    without_copy_names,
+    with_swarm_names,
 )
 from swarmd.dataplane.protocol import TaskConfig
 from swarmd.transport.http.errors import HTTPError, not_found
@@ -42,7 +42,7 @@ from swarmd.worker.engine.ownership import task_by_name
 from swarmd.worker.networks import standalone
 from swarmd.worker.networks.dns import ContainerDns, redirect_script
 from swarmd.worker.networks.endpoints import Endpoints
-from swarmd.worker.networks.enginenetworks import NetworkCopies
+from swarmd.worker.networks.enginenetworks import EngineNetworks
 from swarmd.worker.networks.networks import Json, LocalEndpoint, interface_fault, node_endpoints
 
 log = logging.getLogger(__name__)
@@ -67,7 +67,7 @@ class ContainerAttacher:
         self,
         engine: EngineConnector,
         endpoints: Endpoints,
-        copies: NetworkCopies,
+        copies: EngineNetworks,
         dns: ContainerDns,
     ) -> None:
         self._calls = engine.calls
@@ -237,7 +237,7 @@ class ContainerAttacher:
             add = partial(self._copies.add, info["Id"], LocalEndpoint(network, settings=settings))
             async with self._changing(standalone.key_of(info)):
                 await self._release_engine_ports(info)
-                await self._copies.with_first_copy(info, add)
+                await self._copies.with_first_network(info, add)
             return True
         if info is None:
             raise not_found(f"No such container: {container}")
@@ -601,6 +601,6 @@ def _replaceable_copy(info: Json, network_id: str) -> str:
     """Return the name of a container's copy of a network. Raises `HTTPError` if it is in use."""
     copy, _ = standalone.copies_of(info)[network_id]
     if info["State"].get("Running"):
-        text = f"{info['Name'][1:]} is already attached to network {without_copy_names(copy)}"
+        text = f"{info['Name'][1:]} is already attached to network {with_swarm_names(copy)}"
         raise HTTPError(HTTPStatus.CONFLICT, text)
     return copy

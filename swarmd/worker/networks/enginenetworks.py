@@ -1,4 +1,4 @@
-"""Creates and removes the engine's copies of swarm networks, and connects containers to them.
+"""Creates and removes the engine networks, and connects containers to them.
 
 All calls may be repeated, and raise the engine's errors as `HTTPError`.
 """
@@ -34,7 +34,7 @@ _SUBNET_TAKEN = ("overlaps", "failed to allocate gateway", "already used")
 _ADDRESS_TAKEN = ("Address already in use", "is already allocated to container")
 
 
-class NetworkCopies:
+class EngineNetworks:
     """The networks that swarmd has made on this node's engine."""
 
     def __init__(self, engine: EngineConnector, endpoints: Endpoints) -> None:
@@ -57,8 +57,8 @@ class NetworkCopies:
     async def overlay_endpoints(
         self, config: TaskConfig, result: TaskResult
     ) -> list[LocalEndpoint]:
-        """Return a container's endpoints in the copies of its overlay networks."""
-        existing = {network["Name"]: network for network in await self._copies()}
+        """Return a container's endpoints in the engine networks of its overlays."""
+        existing = {network["Name"]: network for network in await self._list()}
         endpoints = overlay_endpoints(config, result, await self._engine.dialect(), existing)
         for endpoint in endpoints:
             options = existing.get(endpoint.name, {}).get("Options") or {}
@@ -71,14 +71,14 @@ class NetworkCopies:
         return endpoints
 
     async def ensure(self, endpoints: Sequence[LocalEndpoint]) -> dict[str, str]:
-        """Create those of the networks that the engine lacks. Returns the copies' ids by name."""
+        """Create those of the networks that the engine lacks. Returns their ids by name."""
         requests = {
             endpoint.name: endpoint.create for endpoint in endpoints if endpoint.create is not None
         }
         if not requests:
             return {}
         async with self._lock:
-            known = {network["Name"]: network["Id"] for network in await self._copies()}
+            known = {network["Name"]: network["Id"] for network in await self._list()}
             if requests.keys() - known.keys():
                 await self._remove_unused()  # a removed network's subnet may be given out again
             for name, request in requests.items():
@@ -98,7 +98,7 @@ class NetworkCopies:
                 await self.disconnect(info["Id"], endpoint.name)
             elif endpoint.create is None and endpoint.name == info["HostConfig"].get("NetworkMode"):
                 continue  # Podman lists `bridge` and `host` under other names, or not at all
-            await self.with_first_copy(info, partial(self.add, info["Id"], endpoint))
+            await self.with_first_network(info, partial(self.add, info["Id"], endpoint))
 
     async def add(self, container_id: str, endpoint: LocalEndpoint) -> None:
         """Connect a container to one more network, which exists."""
@@ -121,7 +121,7 @@ class NetworkCopies:
             while True:
                 await self.connect(info, endpoints)
                 try:
-                    await self.with_first_copy(info, start)
+                    await self.with_first_network(info, start)
                 except HTTPError as error:
                     late = asyncio.get_running_loop().time() > deadline
                     if overlays and not renewed and _is_stale(error):
@@ -134,15 +134,15 @@ class NetworkCopies:
                 else:
                     return
 
-    async def with_first_copy(self, info: Json, call: Callable[[], Awaitable[object]]) -> None:
-        """Start or connect a container with `call`, even if its first network is a removed copy.
+    async def with_first_network(self, info: Json, call: Callable[[], Awaitable[object]]) -> None:
+        """Start or connect a container with `call`, even if its first network has been removed.
 
         Engine 26 and 28 still look for that network's name, so they get a placeholder.
         """
         try:
             await call()
         except HTTPError as error:
-            if not _lacks_first_copy(info, error):
+            if not _lacks_first_network(info, error):
                 raise
         else:
             return
@@ -155,12 +155,12 @@ class NetworkCopies:
                 await self._calls().delete(f"/networks/{segment(name)}")
 
     async def remove_unused(self) -> None:
-        """Remove the copies that no container needs. A failure is logged; the next call retries."""
+        """Remove networks that no container needs. A failure is logged; the next call retries."""
         async with self._lock:
             await self._remove_unused()
 
     async def _remove_unused(self) -> None:
-        for network in await self._copies():
+        for network in await self._list():
             name = network["Name"]
             if self._is_wanted(name):
                 continue
@@ -168,7 +168,7 @@ class NetworkCopies:
                 "/containers/json", all=True, filters={"network": [name]}
             )
             # Ended containers do not hold an overlay network, whose subnet another one may get.
-            if _is_overlay_copy(network):
+            if _is_overlay(network):
                 holders = [
                     container
                     for container in users or []
@@ -201,7 +201,7 @@ class NetworkCopies:
                 log.warning("the unused network %s cannot be removed: %s", name, error.message)
 
     async def _remove_stale(self, overlays: Sequence[LocalEndpoint], error: HTTPError) -> bool:
-        """Remove copies that the engine lists but cannot use: it started before their devices."""
+        """Remove networks that the engine lists but cannot use: it started before their devices."""
         log.info("recreating the engine's networks: %s", error.message)
         async with self._lock:
             for endpoint in overlays:
@@ -220,7 +220,7 @@ class NetworkCopies:
         if head.status >= HTTPStatus.BAD_REQUEST:
             client.decode(head, data)
 
-    async def _copies(self) -> list[Json]:
+    async def _list(self) -> list[Json]:
         return [
             network
             for network in await self._calls().get("/networks") or []
@@ -235,15 +235,15 @@ class NetworkCopies:
         except HTTPError as error:
             name, _ = original_of(request["Name"]) or (request["Name"], "")
             text = f"creating network {name} failed: {error.message}"
-            if _is_overlay_copy(request) and any(words in text for words in _SUBNET_TAKEN):
+            if _is_overlay(request) and any(words in text for words in _SUBNET_TAKEN):
                 subnet = request["IPAM"]["Config"][0]["Subnet"]
                 text += f": another network of this node's engine uses {subnet}; remove one of them"
             status = HTTPStatus.BAD_REQUEST if error.status < 500 else error.status
             raise HTTPError(status, text) from error
 
 
-def _is_overlay_copy(network: Json) -> bool:
-    """True for the copy of an overlay network, and for the request that creates one."""
+def _is_overlay(network: Json) -> bool:
+    """True for the engine network of an overlay, and for the request that creates one."""
     configured = (network.get("ConfigFrom") or {}).get("Network")
     pools = (network.get("IPAM") or {}).get("Config")
     return network.get("Driver") == "macvlan" and bool(pools) and not configured
@@ -262,9 +262,9 @@ def _is_address_taken(error: HTTPError) -> bool:
     return any(words in error.message for words in _ADDRESS_TAKEN)
 
 
-def _lacks_first_copy(info: Json, error: HTTPError) -> bool:
-    is_copy = original_of(info["HostConfig"].get("NetworkMode") or "") is not None
-    return is_copy and "network matching network mode" in error.message
+def _lacks_first_network(info: Json, error: HTTPError) -> bool:
+    is_ours = original_of(info["HostConfig"].get("NetworkMode") or "") is not None
+    return is_ours and "network matching network mode" in error.message
 
 
 def _is_stale(error: HTTPError) -> bool:

@@ -1,4 +1,4 @@
-"""Describes the engine's copies of swarm networks, and a container's place in them. Pure."""
+"""Describes the engine networks, and a container's place in them. Pure."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.cluster.model.networks import (
-    OVERLAY_COPY_PREFIX,
-    copy_name,
+    OVERLAY_PREFIX,
+    engine_name,
     is_lan,
     is_overlay,
     is_predefined,
     original_of,
-    without_copy_names,
+    with_swarm_names,
 )
 from swarmd.dataplane.dns.resolvconf import SEARCH_DOMAIN, ResolvConf
 from swarmd.dataplane.protocol import ContainerInterface, TaskConfig, TaskResult
@@ -55,7 +55,7 @@ def overlay_endpoints(
     """Return the endpoints in macvlan networks on the devices that the network service made.
 
     They are not `Internal`, whatever the overlay network is: some engines would forward no names.
-    `existing` names the engine's networks: a copy from before `OVERLAY_COPY_PREFIX` stays in use.
+    `existing` names the engine's networks: one from before `OVERLAY_PREFIX` stays in use.
     """
     found, embedded_dns = [], dialect.has_embedded_dns
     for attachment, interface in zip(config.connected, result.interfaces, strict=True):
@@ -63,9 +63,9 @@ def overlay_endpoints(
         cidrs = [subnet.cidr for subnet in network.subnets]
         number = cidrs.index(interface.subnet) if interface.subnet in cidrs else 0
         pool = dialect.macvlan_pool(str(interface.subnet), str(interface.gateway))
-        name = copy_name(network.name, network.id, number)
+        name = engine_name(network.name, network.id, number)
         request: Json = {
-            "Name": name if name in existing else OVERLAY_COPY_PREFIX + name,
+            "Name": name if name in existing else OVERLAY_PREFIX + name,
             "CheckDuplicate": True,
             "Driver": "macvlan",
             "Options": dialect.macvlan_options(interface.parent, interface.macvlan_mode),
@@ -87,7 +87,7 @@ def with_options(endpoint: LocalEndpoint, task: api.Task, dialect: Dialect) -> L
 
     Raises `TaskFailed` for what the engine would ignore.
     """
-    name = without_copy_names(endpoint.name)
+    name = with_swarm_names(endpoint.name)
     if not dialect.has_config_networks and "ConfigFrom" in (endpoint.create or {}):
         raise TaskFailed(
             f"the network {name} has --config-from, which Podman lacks: run the service on nodes "
@@ -229,7 +229,7 @@ def network_request(network: api.Network) -> Json:
     """
     spec, ipam = network.spec, network.ipam
     body: Json = {
-        "Name": copy_name(spec.annotations.name, network.id),
+        "Name": engine_name(spec.annotations.name, network.id),
         "CheckDuplicate": True,  # engines before 25 allow two networks of one name
         "Driver": network.driver_state.name,
         "Options": dict(network.driver_state.options),

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.cluster.model.networks import (
     ATTACHMENT_LABEL,
-    OVERLAY_COPY_PREFIX,
+    OVERLAY_PREFIX,
     REQUESTED_LABEL,
     is_overlay,
     original_of,
-    without_copy_names,
+    with_swarm_names,
 )
 from swarmd.dataplane.dns.resolvconf import ResolvConf
 from swarmd.dataplane.protocol import Port, TaskConfig, TaskState, mac_of
@@ -100,7 +100,7 @@ def copies_of(info: Json) -> dict[str, tuple[str, Json]]:
 
 def overlays_of(info: Json) -> set[str]:
     """Return the ids of the swarm's overlay networks to which a container is connected."""
-    return {id for id, (copy, _) in copies_of(info).items() if copy.startswith(OVERLAY_COPY_PREFIX)}
+    return {id for id, (copy, _) in copies_of(info).items() if copy.startswith(OVERLAY_PREFIX)}
 
 
 def address_of(settings: Json) -> str:
@@ -221,7 +221,7 @@ def has_left_overlays(container: Json) -> bool:
     `container` is its inspection, or its entry in GET /containers/json.
     """
     mode = str((container.get("HostConfig") or {}).get("NetworkMode") or "")
-    return mode.startswith(OVERLAY_COPY_PREFIX) and not overlays_of(container)
+    return mode.startswith(OVERLAY_PREFIX) and not overlays_of(container)
 
 
 def overlay_problem(info: Json) -> str:
@@ -263,7 +263,7 @@ def find_copy(info: Json, reference: str) -> str | None:
     """Return the id of the container's swarm network with this name, or else this id."""
     copies = copies_of(info)
     for network_id, (copy, _) in copies.items():
-        if reference in (copy, without_copy_names(copy), network_id):
+        if reference in (copy, with_swarm_names(copy), network_id):
             return network_id
     if len(reference) < SHORT_ID_LENGTH or reference in (
         info["NetworkSettings"].get("Networks") or ()

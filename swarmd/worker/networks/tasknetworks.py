@@ -22,7 +22,7 @@ from swarmd.worker.engine.client import EngineConnector
 from swarmd.worker.networks.attachments import ContainerAttacher
 from swarmd.worker.networks.dns import ContainerDns, redirect_script
 from swarmd.worker.networks.endpoints import Endpoints
-from swarmd.worker.networks.enginenetworks import NetworkCopies
+from swarmd.worker.networks.enginenetworks import EngineNetworks
 from swarmd.worker.networks.networks import (
     Json,
     LocalEndpoint,
@@ -47,9 +47,9 @@ class TaskNetworks:
     def __init__(self, engine: EngineConnector, endpoints: Endpoints) -> None:
         self._engine = engine
         self.endpoints = endpoints
-        self.copies = NetworkCopies(engine, endpoints)
+        self.engine_networks = EngineNetworks(engine, endpoints)
         self.dns = ContainerDns(engine)
-        self.attachments = ContainerAttacher(engine, endpoints, self.copies, self.dns)
+        self.attachments = ContainerAttacher(engine, endpoints, self.engine_networks, self.dns)
 
     @asynccontextmanager
     async def prepared(
@@ -57,8 +57,8 @@ class TaskNetworks:
     ) -> AsyncIterator[list[LocalEndpoint]]:
         """Create the task's networks, and keep them while the block creates its container."""
         endpoints = await self._require(task, spec)
-        with self.copies.pinned(endpoints):
-            await self.copies.ensure(endpoints)
+        with self.engine_networks.pinned(endpoints):
+            await self.engine_networks.ensure(endpoints)
             yield endpoints
 
     async def start(
@@ -72,7 +72,7 @@ class TaskNetworks:
 
         Raises `TaskFailed` if the engine then gives it another address or MAC than it was asked to.
         """
-        await self.copies.start(info, await self._require(task, spec), start)
+        await self.engine_networks.start(info, await self._require(task, spec), start)
         if self.endpoints.applied(task.id):
             info = await self._engine.calls().get(f"/containers/{segment(info['Id'])}/json")
             self.verify(task, info)
@@ -154,13 +154,13 @@ class TaskNetworks:
     async def release(self, task_id: str) -> None:
         """Free the addresses and ports of a task whose container has ended."""
         if await self.endpoints.delete(task_id):
-            await self.copies.remove_unused()
+            await self.engine_networks.remove_unused()
 
     async def leave(self) -> None:
-        """Remove the engine's copies of the networks of a swarm that this node has left."""
+        """Remove the engine networks of a swarm that this node has left."""
         self.endpoints.forget()
         await self.attachments.disconnect_all()
-        await self.copies.remove_unused()
+        await self.engine_networks.remove_unused()
 
     async def _require(self, task: api.Task, spec: api.ContainerSpec) -> list[LocalEndpoint]:
         ports = ((port.protocol, port.published_port) for port in task.endpoint.ports)
@@ -170,7 +170,7 @@ class TaskNetworks:
         if has_overlay(task):
             config = await self._config(task, spec, TaskState.PREPARED)
             result = await self.endpoints.require(config)
-            found += await self.copies.overlay_endpoints(config, result)
+            found += await self.engine_networks.overlay_endpoints(config, result)
         dialect = await self._engine.dialect()
         return [with_options(endpoint, task, dialect) for endpoint in found]
 

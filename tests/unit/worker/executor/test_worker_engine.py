@@ -20,7 +20,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.labels import PRIVILEGES
-from swarmd.cluster.model.networks import ATTACHMENT_LABEL, copy_name
+from swarmd.cluster.model.networks import ATTACHMENT_LABEL, engine_name
 from swarmd.worker.agent import worker as worker_module
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
@@ -292,7 +292,7 @@ async def test_label_of_a_tasks_image_takes_no_attachment_away(tmp_path: Path) -
         key, name = place.engine.add("own"), f"web.1.{task_id}"
         own = place.engine.containers[key]
         own["State"]["Status"] = "running"
-        own["NetworkSettings"]["Networks"] = {copy_name("net", network.id): {}}
+        own["NetworkSettings"]["Networks"] = {engine_name("net", network.id): {}}
         labels = {TASK_LABEL: task_id, f"{LABEL}.task.name": name, ATTACHMENT_LABEL: key}
         place.engine.add(name, Labels=labels)
         attachment = api.Task(id="a1", desired_state=S.RUNNING, networks=[{"network": network}])
@@ -557,16 +557,20 @@ async def test_a_bridge_network_of_the_swarm_comes_and_goes_with_its_tasks(tmp_p
             place.assign(task)
         await place.reaches(S.RUNNING)
         await place.reaches(S.READY, "t2")
-        own, copy = place.engine.networks
-        assert copy["Name"] == f"sb.swarmd-{network.id}"
-        assert place.engine.container(NAME)["HostConfig"]["NetworkMode"] == copy["Name"]
-        assert (copy["Driver"], copy["Options"], copy["Internal"]) == ("bridge", {"a": "b"}, True)
-        assert copy["ConfigFrom"] == {"Network": "conf"}
-        assert copy["IPAM"]["Config"][0]["Subnet"] == "10.9.0.0/24"
+        own, local = place.engine.networks
+        assert local["Name"] == f"sb.swarmd-{network.id}"
+        assert place.engine.container(NAME)["HostConfig"]["NetworkMode"] == local["Name"]
+        assert (local["Driver"], local["Options"], local["Internal"]) == (
+            "bridge",
+            {"a": "b"},
+            True,
+        )
+        assert local["ConfigFrom"] == {"Network": "conf"}
+        assert local["IPAM"]["Config"][0]["Subnet"] == "10.9.0.0/24"
 
         place.remove(first)
         await place.executor.remove(first.id)
-        assert place.engine.networks == [own, copy]
+        assert place.engine.networks == [own, local]
         place.remove(waiting)
         await eventually(lambda: place.engine.networks == [own])
 

@@ -14,9 +14,9 @@ from swarmd.base.aio import Tasks
 from swarmd.base.errors import Unavailable
 from swarmd.cluster.model.networks import (
     ATTACHMENT_LABEL,
-    OVERLAY_COPY_PREFIX,
+    OVERLAY_PREFIX,
     REQUESTED_LABEL,
-    copy_name,
+    engine_name,
 )
 from swarmd.dataplane.protocol import TaskConfig, TaskState
 from swarmd.transport.http.errors import HTTPError, not_found
@@ -84,7 +84,7 @@ class EngineWithContainer:
         network.id, network.driver_state.name = f"{number:025}", "overlay"
         network.driver_state.options[VNI_OPTION] = str(4096 + number)
         network.ipam.configs.add(subnet=f"10.0.{number}.0/24", gateway=f"10.0.{number}.1")
-        self.networks[OVERLAY_COPY_PREFIX + copy_name(name, network.id)] = {}
+        self.networks[OVERLAY_PREFIX + engine_name(name, network.id)] = {}
         return task
 
 
@@ -124,7 +124,7 @@ class EngineWithImpostor(EngineWithContainer):
         impostor = {
             "Id": "c2",
             "Name": "/impostor",
-            "HostConfig": {"NetworkMode": OVERLAY_COPY_PREFIX + "left"},
+            "HostConfig": {"NetworkMode": OVERLAY_PREFIX + "left"},
         }
         if path == "/containers/json":
             (wanted,) = query["filters"]["label"]

@@ -1,4 +1,4 @@
-"""How a container gets into the engine's copies of swarm networks."""
+"""How a container gets into the engine networks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 
 from swarmd import api
-from swarmd.cluster.model.networks import OVERLAY_COPY_PREFIX, copy_name, original_of
+from swarmd.cluster.model.networks import OVERLAY_PREFIX, engine_name, original_of
 from swarmd.dataplane import protocol
 from swarmd.worker.engine.base import TaskFailed
 from swarmd.worker.engine.dialect import Dialect, PodmanDialect
@@ -37,10 +37,10 @@ def endpoint(*existing: str) -> LocalEndpoint:
     return found
 
 
-def test_a_copy_sorts_last_unless_an_earlier_version_has_made_it() -> None:
+def test_an_overlay_sorts_last_unless_an_earlier_version_has_made_it() -> None:
     assert endpoint().name > "zoo_default"
     assert original_of(endpoint().name) == ("a", ID)
-    assert endpoint(copy_name("a", ID)).name == copy_name("a", ID)
+    assert endpoint(engine_name("a", ID)).name == engine_name("a", ID)
 
 
 @pytest.mark.parametrize(
@@ -85,24 +85,24 @@ def test_an_option_of_an_attachment_is_passed_on_or_refused(dialect: Dialect, wo
 @pytest.mark.parametrize(
     ("name", "targets"),
     [
-        ("db", ["db"]),  # also begins the engine's id of a copy, and the swarm's id of a network
+        ("db", ["db"]),  # also begins the id of an engine network, and the swarm's id of a network
         ("cafecafecafe", ["cafecafecafe"]),  # also begins the id of a local network
         ("own", []),
         ("cafe" * 16, []),
         (ID[:12], [ID[:12], ID]),
-        (OVERLAY_COPY_PREFIX + copy_name("a", ID), [ID]),
+        (OVERLAY_PREFIX + engine_name("a", ID), [ID]),
     ],
 )
 def test_the_managers_are_asked_for_an_exact_name_first(name: str, targets: list[str]) -> None:
     local = [
-        {"Name": OVERLAY_COPY_PREFIX + copy_name("a", ID), "Id": "db" * 32},
+        {"Name": OVERLAY_PREFIX + engine_name("a", ID), "Id": "db" * 32},
         {"Name": "own", "Id": "cafe" * 16},
     ]
     assert standalone.swarm_targets(name, local) == targets
 
 
 def test_a_container_leaves_the_network_of_the_exact_name() -> None:
-    networks = {copy_name("a", ID): {}, copy_name("db", OTHER_ID): {}}
+    networks = {engine_name("a", ID): {}, engine_name("db", OTHER_ID): {}}
     info = {"NetworkSettings": {"Networks": networks}}
     assert standalone.find_copy(info, "db") == OTHER_ID
     assert standalone.find_copy(info, ID[:12]) == ID
