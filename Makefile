@@ -127,6 +127,10 @@ HISTORIES ?= 100
 KILLS     ?= 200
 SEED      ?= $(shell date +%Y%m%d)
 
+.PHONY: chaos
+chaos: setup ## Random faults and commands on three Debian 13 hosts; CHAOS=--help lists the options (root)
+	$(BIN)/python -m tests.chaos $(CHAOS)
+
 nightly: nightly-simulations nightly-labs nightly-suites ## Long tests: other draws, 12000 simulated Raft groups; histories and kills of real ones, pauses, partitions; all tests on newer Debians (root, dockerd, podman, qemu, mmdebstrap)
 
 # Arguments for the simulator in NIGHTLY, as "--start 50000".

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import tempfile
 from pathlib import Path
@@ -24,3 +25,11 @@ def tracked() -> list[Path]:
             text=True,
         )
     return [ROOT / line for line in listed.stdout.splitlines()]
+
+
+def copy_checkout(folder: Path) -> None:
+    """Copy the files of `tracked` into `folder`."""
+    for path in tracked():
+        copy = folder / path.relative_to(ROOT)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, copy)

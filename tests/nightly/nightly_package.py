@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from swarmd import VERSION
-from tests.harness.checkout import tracked
+from tests.harness.checkout import copy_checkout
 from tests.harness.history import export_commit
 from tests.harness.lab.engines import gate, require_engine
 from tests.harness.lab.lan import Host, Lan, wait_until
@@ -69,13 +69,6 @@ def shell_blocks(page: Path) -> list[str]:
 def commands_of(block: str) -> list[str]:
     """Split a block of shell code into commands, each with its here-document."""
     return [found[0] for found in re.finditer(r"[^\n]*<<END\n.*?\nEND|[^\n]+", block, re.S)]
-
-
-def copy_checkout(folder: Path) -> None:
-    for path in tracked():
-        copy = folder / path.relative_to(ROOT)
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(path, copy)
 
 
 BUILD, FIRST_HOST, OTHER_HOSTS, DEPLOY = shell_blocks(ROOT / "README.md")[:4]

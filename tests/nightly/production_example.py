@@ -27,7 +27,7 @@ import pytest
 
 from tests.harness.lab.compose import require_compose
 from tests.harness.lab.engines import gate, require_engine
-from tests.harness.lab.hub import HUB, serve
+from tests.harness.lab.hub import HUB, LOGIN, SHOP, serve_registries
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.process import ROOT
 from tests.harness.lab.swarmds import Swarmd
@@ -36,10 +36,6 @@ pytestmark = [pytest.mark.engine, pytest.mark.timeout(1800)]
 
 PAGE = (ROOT / "docs/guide/production.md").read_text()
 HOSTS = ("h1", "h2", "h3")
-SHOP = "shop.example.com"
-REGISTRIES = {"hub": "registry-1.docker.io", "registry": "registry.example.com"}
-LOGIN = {"REGISTRY_USER": "ci", "REGISTRY_PASSWORD": "quince"}
-HTPASSWD = "ci:$2b$04$rgbs9ctBE0GrMu7cyt2Mj.PHBnlvuxcXZWJFfJWmNz7PPDN2mJ.MK"
 REQUESTS_MIN = 10_000
 REVISIONS_PER_ROUND = 4  # the good release, the bad one, its automatic rollback, and the manual one
 # All machines share the test machine's processors. More clients starve the managers, so that
@@ -119,23 +115,12 @@ class Reader:
 
 def prepare_machines(lab: Lab, folder: Path) -> None:
     """Give all machines the page's names and one trusted certificate, and start the registries."""
-    cert, key = folder / "cert.pem", folder / "key.pem"
-    names = ",".join(f"DNS:{name}" for name in (SHOP, *REGISTRIES.values()))
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=lab"
-    options = ["-addext", f"subjectAltName={names}", "-out", str(cert), "-keyout", str(key)]
-    subprocess.run([*request.split(), *options], check=True, capture_output=True)
-    records = {name: f"{name} {SHOP} swarm.example.com" for name in HOSTS} | REGISTRIES
-    lines = [f"{lab.lan.host(name).ip} {record}\n" for name, record in records.items()]
-    (folder / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+    serve_registries(lab.lan, folder, HOSTS)
+    cert = folder / "cert.pem"
     for name in (*HOSTS, "pipeline"):
         host = lab.lan.host(name)
         host.run(["mount", "--bind", str(folder / "hosts"), "/etc/hosts"])
         host.run(["mount", "--bind", str(cert), "/etc/ssl/certs/ca-certificates.crt"])
-    (folder / "htpasswd").write_text(HTPASSWD)
-    tls = f"  tls: {{certificate: {cert}, key: {key}}}\n"
-    login = f"auth: {{htpasswd: {{realm: lab, path: {folder / 'htpasswd'}}}}}\n"
-    serve(lab.lan.host("hub"), folder, HUB / "storage", ":443", tls)
-    serve(lab.lan.host("registry"), folder, folder / "storage", ":443", tls + login)
 
 
 @pytest.fixture

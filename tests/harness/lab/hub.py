@@ -16,13 +16,18 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
-from tests.harness.lab.engines import Engine, Host, require_engine, wait_until
+from tests.harness.lab.engines import Engine, Host, Lan, require_engine, wait_until
 from tests.harness.lab.images import import_postgres, import_programs
 from tests.harness.lab.process import ROOT
 
 HUB = ROOT / ".run/hub"
+SHOP = "shop.example.com"
+REGISTRIES = {"hub": "registry-1.docker.io", "registry": "registry.example.com"}
+LOGIN = {"REGISTRY_USER": "ci", "REGISTRY_PASSWORD": "quince"}
+HTPASSWD = "ci:$2b$04$rgbs9ctBE0GrMu7cyt2Mj.PHBnlvuxcXZWJFfJWmNz7PPDN2mJ.MK"
 _POSTGRES_ENTRYPOINT = """
 [ "$1" = postgres ] || exec "$@"
 mkdir -p "$PGDATA" /var/run/postgresql
@@ -76,6 +81,26 @@ def serve(host: Host, folder: Path, storage: Path, address: str, settings: str =
     wait_until("the registry listens", lambda: "listening on" in log.read_text(), 60)
 
 
+def serve_registries(lan: Lan, folder: Path, hosts: Sequence[str]) -> None:
+    """Start the hub and the example's private registry, for a swarm of `hosts`.
+
+    Writes the files `hosts`, `cert.pem` and `key.pem` for all of the example's names into `folder`.
+    """
+    cert, key = folder / "cert.pem", folder / "key.pem"
+    names = ",".join(f"DNS:{name}" for name in (SHOP, *REGISTRIES.values()))
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=lab"
+    options = ["-addext", f"subjectAltName={names}", "-out", str(cert), "-keyout", str(key)]
+    subprocess.run([*request.split(), *options], check=True, capture_output=True)
+    records = {name: f"{name} {SHOP} swarm.example.com" for name in hosts} | REGISTRIES
+    lines = [f"{lan.host(name).ip} {record}\n" for name, record in records.items()]
+    (folder / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+    (folder / "htpasswd").write_text(HTPASSWD)
+    tls = f"  tls: {{certificate: {cert}, key: {key}}}\n"
+    login = f"auth: {{htpasswd: {{realm: lab, path: {folder / 'htpasswd'}}}}}\n"
+    serve(lan.host("hub"), folder, HUB / "storage", ":443", tls)
+    serve(lan.host("registry"), folder, folder / "storage", ":443", tls + login)
+
+
 def _import_python(engine: Engine, wheels: Path) -> None:
     python = Path("/usr/bin/python3")
     name = python.resolve().name
@@ -85,6 +110,14 @@ def _import_python(engine: Engine, wheels: Path) -> None:
     subprocess.run(download, check=True)
     libraries = (next(Path("/lib").glob(f"*-linux-gnu/{file}")) for file in _WHEEL_LIBRARIES)
     import_programs(engine, "python", python, *libraries, folders=[Path("/usr/lib", name)])
+
+
+def has_hub() -> bool:
+    """Whether `HUB` has been written, with all the images that are needed now."""
+    library = HUB / "storage/docker/registry/v2/repositories/library"
+    return all(
+        (library / image.replace(":", "/_manifests/tags/")).exists() for image in _DOCKERFILES
+    )
 
 
 def write_hub() -> None:

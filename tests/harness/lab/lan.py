@@ -293,10 +293,21 @@ class Lan:
         if name in self._hosts:
             return self._hosts[name]
         host = self._stack.enter_context(Host(name))
-        number = len(self._hosts) + 1
         self._hosts[name] = host
+        self._connect(host, len(self._hosts))
+        return host
+
+    def reset(self, host: Host) -> None:
+        """Give `host` new namespaces, as a reboot does. It keeps its MAC and first IP address."""
+        number = list(self._hosts).index(host.name) + 1
+        mac = host.run(["ip", "-brief", "link", "show", "eth0"]).stdout.split()[2]
+        host.run(["ip", "link", "delete", "eth0"])
+        host.close()
+        self._connect(host.__enter__(), number, f"address {mac}")
+
+    def _connect(self, host: Host, number: int, options: str = "") -> None:
         port, ip = f"port{number}", f"{self.prefix}.{number + 1}"
-        veth = f"ip link add {port} type veth peer name eth0 netns {host.holder}"
+        veth = f"ip link add {port} type veth peer name eth0 {options} netns {host.holder}"
         self._switch.run(veth.split())
         self._switch.run(["ip", "link", "set", port, "master", "br0", "up"])
         host.run(["ip", "addr", "add", f"{ip}/24", "dev", "eth0"])
@@ -304,7 +315,6 @@ class Lan:
         host.run(["sysctl", "-qw", "net.ipv4.conf.all.promote_secondaries=1"])
         host.run(["ip", "link", "set", "eth0", "up"])
         host.plugged_into(self._switch, port, ip)
-        return host
 
 
 def wait_until(what: str, check: Any, timeout: float = 30, pause: float = 0.05) -> Any:

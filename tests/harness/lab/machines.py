@@ -11,7 +11,10 @@ cannot change apart from those of its network. `debianhost` has a slower system 
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
+import signal
+import struct
 import subprocess
 import uuid
 from collections.abc import Sequence
@@ -19,7 +22,7 @@ from pathlib import Path
 from typing import Self
 
 from tests.harness.lab.debianhost import SUITE, bootstrap
-from tests.harness.lab.lan import Host, wait_until
+from tests.harness.lab.lan import Host, Lan, wait_until
 from tests.harness.lab.overlay import write_image
 from tests.harness.lab.process import ROOT
 
@@ -39,11 +42,14 @@ _ENVIRONMENT = {
     "PIP_FIND_LINKS": "/srv/wheels",
 }
 # Runs as process 1, in the machine's directory. Docker Engine cannot keep its data on an overlay.
+# Without barriers a sync still reaches the image, but does not wait for this machine's disk.
 _BOOT = """
+shared=$PWD/../shared
+if [ -e "$PWD.img" ]; then mount -o loop,nobarrier,noinit_itable "$PWD.img" "$PWD"; cd "$PWD"; fi
 mount -t overlay -o "lowerdir=$0,upperdir=upper,workdir=work" overlay root
 mkdir -p root/var/lib/docker root/mnt/shared
 mount --bind docker root/var/lib/docker
-mount --bind ../shared root/mnt/shared
+mount --bind "$shared" root/mnt/shared
 cd root
 mount -t proc proc proc
 mount --bind proc/sys proc/sys
@@ -63,6 +69,9 @@ cd /
 mount --make-rshared /
 exec setpriv --bounding-set=-sys_module,-sys_time,-sys_boot,-sys_rawio env container=lab /sbin/init
 """
+_LOOP_MAJOR = 7
+_EXT4_IOC_SHUTDOWN = 0x8004587D
+_EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
 
 def download_debian(scratch: Path) -> Path:
@@ -99,6 +108,10 @@ class Machine:
 
     def __enter__(self) -> Self:
         self._write_files()
+        self._start()
+        return self
+
+    def _start(self) -> None:
         with contextlib.ExitStack() as stack:
             cgroup = _unified_cgroups() / f"swarmd-{os.getpid()}-{self.host.name}"
             cgroup.mkdir()
@@ -116,19 +129,21 @@ class Machine:
             booted = "systemctl is-active multi-user.target || true"
             wait_until("systemd has booted", lambda: self.run(booted) == "active\n", 300, 0.5)
             self._stack = stack.pop_all()
-        return self
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
         with self._stack:
-            print(f"--- journal of {self.host.name}")
-            print(self.run("journalctl --no-pager -n 150 -u swarmd -u swarmd-net"))
+            if error:
+                print(f"--- journal of {self.host.name}")
+                print(self.run("journalctl --no-pager -n 150 -u swarmd -u swarmd-net"))
 
     def run(self, script: str) -> str:
         """Run a shell script as root in /root, and return its output.
 
         Raises RuntimeError if the script fails.
         """
-        enter = ("nsenter", "-t", str(self._init), "--mount", "--uts", "--ipc", "--net", "--pid")
+        if not (init := self._init):
+            raise RuntimeError(f"{self.host.name} is off")
+        enter = ("nsenter", "-t", str(init), "--mount", "--uts", "--ipc", "--net", "--pid")
         done = subprocess.run(
             [*enter, "bash", "-ec", f"cd; {script}"],
             env=_ENVIRONMENT,
@@ -153,6 +168,66 @@ class Machine:
         # Without this, dpkg waits for the disk after each file.
         (self.changes / "etc/dpkg/dpkg.cfg.d/fast").write_text("force-unsafe-io\n")
         write_image(self.changes / IMAGE.lstrip("/"))
+
+
+class DiskMachine(Machine):
+    """A machine that writes to an ext4 disk of `megabytes`, and that can be switched off and on.
+
+    Its `changes` are on that disk, and cannot be another machine's layer.
+    """
+
+    def __init__(
+        self, lan: Lan, name: str, scratch: Path, layers: Sequence[Path], megabytes: int
+    ) -> None:
+        super().__init__(lan.host(name), scratch, layers)
+        self._lan, self._megabytes = lan, megabytes
+        self._disk = scratch / f"{name}.img"
+
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
+        self.cut_power()
+
+    @property
+    def is_on(self) -> bool:
+        return bool(self._init)
+
+    def boot(self) -> None:
+        """Switch the machine on, unless it is on. Only its disk remains from the last boot."""
+        if not self.is_on:
+            self._lan.reset(self.host)
+            self._start()
+
+    def shut_down(self) -> None:
+        """Let systemd stop all units and switch the machine off, unless it is off."""
+        if self.is_on:
+            os.kill(self._init, signal.SIGRTMIN + 4)
+            wait_until("systemd ends", lambda: not Path(f"/proc/{self._init}").exists(), 400, 0.2)
+            self.host.unplug()
+            self._switch_off()
+
+    def cut_power(self) -> None:
+        """End the machine at once. Unsynced writes are lost, and no peer sees a connection end."""
+        if not self.is_on:
+            return
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._switch_off)
+            self.host.unplug()
+            disk = os.open(f"/proc/{self._init}/root/var/lib/docker", os.O_RDONLY)
+            stack.callback(os.close, disk)
+            if os.major(os.fstat(disk).st_dev) != _LOOP_MAJOR:
+                raise RuntimeError(f"{self.host.name} does not run on its own disk")
+            fcntl.ioctl(disk, _EXT4_IOC_SHUTDOWN, struct.pack("I", _EXT4_GOING_FLAGS_NOLOGFLUSH))
+
+    def _switch_off(self) -> None:
+        self._init = 0
+        self._stack.close()
+        users = ["losetup", "--associated", str(self._disk)]
+        wait_until("the disk is unmounted", lambda: not subprocess.check_output(users), 120, 0.2)
+
+    def _write_files(self) -> None:
+        super()._write_files()
+        options = ("-q", "-t", "ext4", "-m", "0", "-E", "lazy_journal_init", "-d")
+        command = ["mke2fs", *options, str(self.changes.parent), str(self._disk)]
+        subprocess.run([*command, f"{self._megabytes}M"], check=True, stdout=subprocess.DEVNULL)
 
 
 def _unified_cgroups() -> Path:
