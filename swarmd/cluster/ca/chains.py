@@ -1,8 +1,9 @@
 """Read certificates, and check chains the way Go's verifier does.
 
 OpenSSL cannot check SwarmKit chains during a root rotation: the cross-signed root has equal subject
-and issuer and no authority key id, so OpenSSL takes it for an unknown self-signed certificate. This
-check accepts it. Callers verify here first and then pass `Verified.trust_pem` to TLS.
+and issuer and no authority key id, so OpenSSL takes it for an unknown self-signed certificate. The
+verifier of the cryptography library accepts it. Callers verify here first and then pass
+`Verified.trust_pem` to TLS.
 
 See docs/reference/protocol.md#tls.
 """
@@ -12,12 +13,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from itertools import pairwise, product
 from typing import NoReturn, TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from cryptography.x509 import verification
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec import Struct
 
@@ -187,15 +190,15 @@ def verify(
 def _path_at_some_time(
     chain: Sequence[x509.Certificate], roots: Sequence[x509.Certificate]
 ) -> list[x509.Certificate]:
-    context = validity(chain[0])[1] + _HOUR
+    moment = validity(chain[0])[1] + _HOUR
     failure: ChainError | None = None
     for certificate in chain:
         until = validity(certificate)[1]
-        if until >= context:
+        if until >= moment:
             continue
-        context = until
+        moment = until
         try:
-            return find_path(chain, roots, context)
+            return find_path(chain, roots, moment)
         except ChainError as error:
             failure = error
     if isinstance(failure, CertificateExpired) or failure is None:
@@ -208,44 +211,56 @@ def _path_at_some_time(
 def find_path(
     chain: Sequence[x509.Certificate], roots: Sequence[x509.Certificate], now: float
 ) -> list[x509.Certificate]:
-    """The shortest path from the first of `chain` to one of `roots`, through the others of `chain`.
+    """Return a path from the first of `chain` to one of `roots`, through the others of `chain`.
 
-    Raises `UnknownAuthority`, or `CertificateExpired` when a path exists but has expired.
+    `chain` may come from an unauthenticated peer: the library limits the work of its search.
+    Raises `CertificateExpired` if the leaf or a signer is not valid at `now`, `ChainError` if the
+    leaf cannot be a node's, and otherwise `UnknownAuthority`. The texts are those of Go.
     """
-    leaf = chain[0]
+    leaf, *intermediates = chain[:CERTIFICATES_PER_CHAIN_MAX]
     _check_usage(leaf)
     if not _valid_at(leaf, now):
         _raise_expired(leaf, now)
     if leaf in roots:
         return [leaf]
-    late: list[x509.Certificate] = []
-    queue = [[leaf]]
-    for path in queue:  # grows during the loop: breadth-first search, roots before intermediates
-        for parent in _parents(path, roots, now, late):
-            return [*path, parent]
-        for parent in _parents(path, chain[1:], now, late):
-            if parent not in path and len(path) < CERTIFICATES_PER_CHAIN_MAX:
-                queue.append([*path, parent])
-    if late:
-        _raise_expired(late[0], now)
-    raise UnknownAuthority
+    if not roots:
+        raise UnknownAuthority
+    try:
+        return _verifier(roots, now).verify(leaf, intermediates).chain
+    except verification.VerificationError:
+        _check_times_of_signers([leaf, *intermediates], roots, now)
+        raise UnknownAuthority from None
 
 
-def _parents(
-    path: Sequence[x509.Certificate],
-    candidates: Sequence[x509.Certificate],
-    now: float,
-    late: list[x509.Certificate],
-) -> list[x509.Certificate]:
-    found = []
-    for candidate in candidates:
-        if not is_signed_by(path[-1], candidate) or not _allows_depth(candidate, len(path) - 1):
-            continue
-        if _valid_at(candidate, now):
-            found.append(candidate)
-        else:
-            late.append(candidate)
-    return found
+def _verifier(roots: Sequence[x509.Certificate], now: float) -> verification.ClientVerifier:
+    # The default policies are those of the web, which demand extensions that SwarmKit omits.
+    anything = verification.ExtensionPolicy.permit_all()
+    signers = anything.require_present(
+        x509.BasicConstraints, verification.Criticality.AGNOSTIC, _check_signer
+    )
+    return (
+        verification.PolicyBuilder()
+        .store(verification.Store(list(roots)))
+        .time(datetime.fromtimestamp(now, UTC))
+        .extension_policies(ca_policy=signers, ee_policy=anything)
+        .build_client_verifier()
+    )
+
+
+def _check_signer(
+    _policy: verification.Policy, signer: x509.Certificate, _constraints: x509.BasicConstraints
+) -> None:
+    if not is_ca(signer):
+        raise ValueError("the certificate may not sign others")
+
+
+def _check_times_of_signers(
+    chain: Sequence[x509.Certificate], roots: Sequence[x509.Certificate], now: float
+) -> None:
+    """Name an outdated signer of a chain that was refused, since the library's error does not."""
+    for certificate, signer in (*pairwise(chain), *product(chain, roots)):
+        if not _valid_at(signer, now) and is_signed_by(certificate, signer):
+            _raise_expired(signer, now)
 
 
 def is_signed_by(certificate: x509.Certificate, signer: x509.Certificate) -> bool:
@@ -353,9 +368,9 @@ def _raise_expired(certificate: x509.Certificate, now: float) -> NoReturn:
     )
 
 
-def _date(context: float) -> str:
-    return datetime.fromtimestamp(context, UTC).strftime("%a, %d %b %Y %H:%M:%S UTC")
+def _date(moment: float) -> str:
+    return datetime.fromtimestamp(moment, UTC).strftime("%a, %d %b %Y %H:%M:%S UTC")
 
 
-def _stamp(context: float) -> str:
-    return datetime.fromtimestamp(int(context), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+def _stamp(moment: float) -> str:
+    return datetime.fromtimestamp(int(moment), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

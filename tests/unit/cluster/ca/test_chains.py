@@ -156,6 +156,10 @@ def test_who_may_not_sign(extensions: Sequence[tuple[x509.ExtensionType, bool]])
     middle = make("middle", ROOT, extensions=extensions)
     with pytest.raises(ChainError):
         chains.verify(leaf(middle).pem + middle.pem, ROOT.pem, NOW)
+    with pytest.raises(UnknownAuthority):
+        chains.find_path([leaf(middle).certificate, middle.certificate], [ROOT.certificate], NOW)
+    with pytest.raises(UnknownAuthority):
+        chains.verify(leaf(middle).pem, middle.pem, NOW)
 
 
 def test_path_length() -> None:
@@ -264,6 +268,21 @@ def test_a_cycle_of_signers_ends() -> None:
     forth = make("b", first, key=second.key)
     with pytest.raises(UnknownAuthority):
         chains.verify(leaf(first).pem + back.pem + forth.pem, ROOT.pem, NOW)
+
+
+@pytest.mark.parametrize("count", [15, 200])
+def test_signers_that_all_fit_each_other_are_not_tried_in_every_order(count: int) -> None:
+    """A search through every order of 15 certificates would take years."""
+    first = make("root")
+    signers = [make("root", key=first.key).certificate for _ in range(count)]
+    with pytest.raises(UnknownAuthority):
+        chains.find_path([leaf(first).certificate, *signers], [ROOT.certificate], NOW)
+
+
+def test_an_expired_intermediate_is_named() -> None:
+    middle = make("middle", ROOT, end=NOW - 5)
+    with pytest.raises(CertificateExpired, match=r"current time .* is after"):
+        chains.find_path([leaf(middle).certificate, middle.certificate], [ROOT.certificate], NOW)
 
 
 def test_subject_of_an_odd_certificate_is_empty() -> None:
