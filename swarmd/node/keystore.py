@@ -68,9 +68,6 @@ class KeyStore:
                 file = keyfile.read(text, kek)
             self._cert_pem = self._matching_certificate(file)
             self._file = file
-            # Earlier versions kept the previous private key there, without encryption.
-            with contextlib.suppress(OSError):
-                (self.state.certificates / "swarm-former.pem").unlink()
             return self.identity()
 
     def _matching_certificate(self, file: KeyFile) -> bytes:

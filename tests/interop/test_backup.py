@@ -283,7 +283,6 @@ def test_bad_backups_are_refused_and_nothing_changes(place: Path) -> None:
         (flip(data, len(data) // 2), with_phrase, "the backup is damaged: it is cut off"),
         (flip(plain, len(plain) // 2), (), "the backup is damaged"),
         (plain[: len(plain) // 2], (), "the backup is damaged"),
-        (b"SWMBACKUP\n\0\0\0\2{}", with_phrase, "the backup is in an older format"),
         (b"", (), "this is not a backup made by swarmctl"),
         (b"PK\x03\x04" * 100, (), "this is not a backup made by swarmctl"),
     ]

@@ -1,7 +1,7 @@
 """The Debian package on fresh Debian 13 systems: installation, upgrades and removal.
 
 The commands for the build and the installation are read from README.md, and those for the former
-release from its own guide. The systems reach no registry, so their `nginx` is a busybox that serves
+version from its own guide. The systems reach no registry, so their `nginx` is a busybox that serves
 its host name. Needs mmdebstrap, and the project's git history.
 """
 
@@ -28,7 +28,7 @@ from tests.harness.lab.process import ROOT
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(3600)]
 
-FORMER_RELEASE = "01ba349a"
+FORMER_VERSION = "f5634629"  # 0.2.0
 HOSTS = ("h1", "h2", "h3")
 PORT = 8080
 WAIT_SECONDS = 180
@@ -258,27 +258,25 @@ def test_the_guides_installation_with_pip(root: Path, scratch: Path) -> None:
         assert machine.run(FILES) == ""
 
 
-def install_former_release(root: Path, scratch: Path) -> Path:
-    """Return a layer with Docker Engine and the former release, installed as its guide says."""
+def install_former_version(root: Path, scratch: Path) -> Path:
+    """Return a layer with Docker Engine and the former version, installed as its guide says."""
     source = scratch / "shared/former"
     source.mkdir()
-    gate(export_commit(FORMER_RELEASE, source))
-    # Without this bit for OpenSSL 3.5, its nodes cannot join each other on Debian 13.
-    module = source / "swarmd/net/clientchain.py"
-    module.write_text(module.read_text().replace("1 << 34", "1 << 33"))
+    gate(export_commit(FORMER_VERSION, source))
     download_libraries(root, source)
-    programs, _, service, network_service = shell_blocks(source / "docs/guide/install.md")[:4]
+    blocks = shell_blocks(source / "docs/guide/install.md")
+    [install] = (block for block in blocks if "pip install" in block)
     with Host("former") as host, Machine(host, scratch, [root]) as machine:
-        machine.run("apt install python3-venv docker.io")
-        machine.run(f"cd /mnt/shared/former\n{programs}{service}{network_service}")
-        machine.run("usermod -aG docker swarmd; systemctl stop swarmd swarmd-net docker")
+        machine.run("apt install python3-venv iproute2 nftables conntrack docker.io")
+        machine.run(f"cd /mnt/shared/former\n{install}")
+        machine.run("systemctl stop swarmd swarmd-net docker")
     return machine.changes
 
 
-def test_a_swarm_of_the_former_release_is_upgraded_under_load(
+def test_a_swarm_of_the_former_version_is_upgraded_under_load(
     root: Path, packages: list[Path], scratch: Path
 ) -> None:
-    former = install_former_release(root, scratch)
+    former = install_former_version(root, scratch)
     with Lan() as lan, three_machines(lan, scratch, [former, root]) as machines:
         client, (first, *others) = lan.host("client"), machines
         for machine in machines:

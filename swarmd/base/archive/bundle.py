@@ -18,14 +18,13 @@ import tarfile
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from swarmd.base.archive.errors import Damaged, NewerFormat, NotAnArchive, OlderFormat
+from swarmd.base.archive.errors import Damaged, NewerFormat, NotAnArchive
 from swarmd.base.confidential import Confidential
 
 FORMAT = 1
 MANIFEST = "manifest.json"
 MANIFEST_SUM = "manifest.json.sha256"
 _MODE = 0o600
-_OLDER_FORMAT_PREFIX = b"SWMBACKUP\n"
 
 
 class Bundle(Confidential, frozen=True):
@@ -52,10 +51,8 @@ def pack(facts: Mapping[str, Any], files: Mapping[str, bytes]) -> bytes:
 def unpack(data: bytes) -> Bundle:
     """Return the content of a tar file made by `pack`, if not a single bit has changed.
 
-    Raises `NotAnArchive`, `OlderFormat`, `NewerFormat`, `Damaged`.
+    Raises `NotAnArchive`, `NewerFormat`, `Damaged`.
     """
-    if data.startswith(_OLDER_FORMAT_PREFIX):
-        raise OlderFormat
     entries = _entries(data)
     if not entries or entries[0][0] != MANIFEST:
         raise NotAnArchive

@@ -2,8 +2,7 @@
 
 ArchiveError       also: a wrong passphrase, a file that cannot be read or written
 ├── NotAnArchive   another kind of file
-├── OlderFormat    encrypted as early builds of 0.1.0 did
-├── NewerFormat    made by a later release
+├── NewerFormat    made by a later version
 └── Damaged        changed or cut off after it was made
 """
 
@@ -25,23 +24,12 @@ class NotAnArchive(ArchiveError):
         super().__init__("this is not a backup made by swarmctl")
 
 
-class OlderFormat(ArchiveError):
-    """The file has the encryption that was used before age."""
-
-    def __init__(self) -> None:
-        super().__init__(
-            "the backup is in an older format, which early builds of swarmd 0.1.0 wrote and this "
-            "release cannot decrypt. Make a new backup; or restore this one with the build that "
-            "made it, such as commit 3263665f, and then upgrade"
-        )
-
-
 class NewerFormat(ArchiveError):
-    """The file was written by a later release."""
+    """The file was written by a later version."""
 
     def __init__(self, found: object, known: int) -> None:
         super().__init__(
-            f"the backup has format {found}, made by a later release; "
+            f"the backup has format {found}, made by a later version; "
             f"this one reads formats up to {known}"
         )
 

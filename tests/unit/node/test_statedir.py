@@ -43,13 +43,6 @@ def store_of(state: StateDir) -> KeyStore:
     return KeyStore(state, SeededEntropy(1))
 
 
-def test_the_previous_key_of_an_earlier_version_is_deleted(stock: StateDir) -> None:
-    former = stock.certificates / "swarm-former.pem"
-    former.write_bytes(stock.key_path.read_bytes())
-    store_of(stock).open()
-    assert not former.exists()
-
-
 def test_a_stock_directory_opens(stock: StateDir) -> None:
     store = store_of(stock)
     identity = store.open()
