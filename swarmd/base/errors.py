@@ -9,7 +9,7 @@
     ├── Unauthenticated        the caller could not be identified
     ├── ResourceExhausted      a limit is reached
     ├── Aborted                the component is stopped or was interrupted
-    ├── Unimplemented          the peer or this release does not offer it
+    ├── Unimplemented          the peer or this version does not offer it
     ├── Unavailable            try again, perhaps on another manager
     ├── DeadlineExceeded       the time limit was reached
     ├── OutOfRange             outside the range that is kept
@@ -120,7 +120,7 @@ class Aborted(SwarmError):
 
 
 class Unimplemented(SwarmError):
-    """The peer, or this release, does not offer the call."""
+    """The peer, or this version, does not offer the call."""
 
     code = Code.UNIMPLEMENTED
 

@@ -41,7 +41,7 @@ def node_metrics(view: View) -> Iterator[GaugeMetricFamily]:
     for node in view.all(api.Node):
         names = (node_name(node), node.id)
         role = "manager" if node.role == api.NodeRole.MANAGER else "worker"
-        # A later release of Docker may store values that have no name here.
+        # A later version of Docker may store values that have no name here.
         availabilities = {number: name for name, number in api.NodeSpec.Availability.items()}
         availability = availabilities.get(node.spec.availability, "unknown").lower()
         is_ready = node.status.state == api.NodeStatus.State.READY

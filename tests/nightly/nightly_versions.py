@@ -1,4 +1,4 @@
-"""The state directory and a backup of each release, which every later release must read.
+"""The state directory and a backup of each version, which every later version must read.
 
 tests/fixtures/releases/VERSION has both, and the objects that the release's API showed. The keys
 in them belong to no real swarm. Record those of this version with

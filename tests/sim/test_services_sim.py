@@ -74,7 +74,7 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     "resources of ended tasks stay taken": (nodes.Free, "release", lambda self, task: None),
     "the limit of replicas per node is ignored": (filters, "_replicas", lambda task: None),
     "constraints are ignored": (filters, "_constraints", lambda task: None),
-    "replacements are never released": (planner, "_release", lambda *_: None),
+    "replacements are never started": (planner, "_start_when_due", lambda *_: None),
     "surplus tasks stay": (replicated, "_keep", lambda live, wanted: live),
     "tasks on lost nodes count as running": (
         changes,

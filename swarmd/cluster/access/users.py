@@ -25,7 +25,7 @@ _NAME_OF_TASKS = "task"
 
 
 class User(Struct, frozen=True, forbid_unknown_fields=True):
-    """One user. An unknown field may be a limit of a later release, so it cannot be ignored."""
+    """One user. An unknown field may be a limit of a later version, so it cannot be ignored."""
 
     name: str
     role: Role

@@ -264,7 +264,7 @@ def _shared_parts(organization: str, role: str) -> tuple[x509.RelativeDistinguis
 def attribute(oid: x509.ObjectIdentifier, value: str) -> x509.NameAttribute[str]:
     """One part of a certificate's subject, encoded as PrintableString where possible, as Go does.
 
-    The library chooses UTF8String, and only a private parameter changes that. If a later release
+    The library chooses UTF8String, and only a private parameter changes that. If a later version
     drops the parameter, we use the library's choice: every verifier reads both.
     """
     if _STRING_TYPES is None or not _PRINTABLE.match(value):

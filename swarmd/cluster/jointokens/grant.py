@@ -43,7 +43,7 @@ class Grant(Struct, frozen=True):
     availability: str = ""  # "pause" or "drain"; if empty, the joining node chooses
     ephemeral_seconds: int = 0  # how long the node may be away before it is removed; 0: for ever
     description: str = ""
-    unknown: tuple[str, ...] = ()  # limits of a later release, which cannot be checked here
+    unknown: tuple[str, ...] = ()  # limits of a later version, which cannot be checked here
 
     @property
     def node_role(self) -> api.NodeRole:

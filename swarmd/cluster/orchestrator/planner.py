@@ -21,7 +21,7 @@ from swarmd.cluster.orchestrator import (
     updatestatus,
 )
 from swarmd.cluster.orchestrator.changes import ServiceChanges
-from swarmd.cluster.orchestrator.restart import release_at, should_restart
+from swarmd.cluster.orchestrator.restart import should_restart, start_at
 from swarmd.cluster.orchestrator.rollout import Rollout
 from swarmd.cluster.orchestrator.tasks import (
     created_at,
@@ -102,7 +102,7 @@ class Orchestrator(Planner):
         changes = ServiceChanges(service, view, context)
         last = _State.COMPLETE
         wanted = [task for task in tasks if task.desired_state <= last]
-        _release_waiting(changes, wanted)
+        _start_waiting(changes, wanted)
         update_first = rollout.awaits_task(changes, progress)
         if not update_first:
             _replace_ended(changes, wanted)
@@ -140,14 +140,14 @@ def _remove_all(key: Key, tasks: Iterable[api.Task], view: View, context: PlanCo
     return Plan(changes=changes.all, wake_at=changes.wake_at, reason="the service was removed")
 
 
-def _release_waiting(changes: ServiceChanges, tasks: Iterable[api.Task]) -> None:
+def _start_waiting(changes: ServiceChanges, tasks: Iterable[api.Task]) -> None:
     """Start the replacements whose restart delay is over."""
     running = _State.RUNNING
     for task in tasks:
         if task.desired_state < running:
             if not changes.has_capacity():
                 break
-            _release(changes, task)
+            _start_when_due(changes, task)
 
 
 def _replace_ended(changes: ServiceChanges, tasks: Iterable[api.Task]) -> None:
@@ -187,7 +187,7 @@ def _cannot_complete(changes: ServiceChanges, task: api.Task) -> bool:
     return is_down(changes.view.get(api.Node, task.node_id))
 
 
-def _release(changes: ServiceChanges, task: api.Task) -> None:
+def _start_when_due(changes: ServiceChanges, task: api.Task) -> None:
     """Start the waiting replacement `task` if its restart delay is over.
 
     If not, plan the service again at the end of the delay.
@@ -199,7 +199,7 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
         return
     if overlap.may_need_stop_first(task, there) or moves.must_wait(changes.service, task, there):
         return
-    at = release_at(changes.service, task, there, changes.view, changes.now)
+    at = start_at(changes.service, task, there, changes.view, changes.now)
     if at <= changes.now:
         changes.desire([task], running_state(changes.service))
     else:

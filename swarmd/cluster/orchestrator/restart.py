@@ -96,7 +96,7 @@ def fill(
         new.annotations.indices.add(key=attempts.RECORD_KEY)
 
 
-def release_at(
+def start_at(
     service: api.Service, task: api.Task, tasks_there: Sequence[api.Task], view: View, now: float
 ) -> float:
     """Return when the waiting replacement `task` may start, in seconds since the epoch.

@@ -159,7 +159,7 @@ def _readable(stored: api.Resource) -> User:
     if user is None:
         name = USERS.key_of(stored)
         raise HTTPError(
-            409, f"user {name} was stored by a later release: use a manager of that release"
+            409, f"user {name} was stored by a later version: use a manager of that version"
         )
     return user
 
