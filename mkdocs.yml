@@ -77,13 +77,13 @@ nav:
       - docs/reference/connections.md
       - docs/reference/behaviour.md
       - docs/reference/gossip.md
-      - docs/reference/dataplane.md
   - Design:
       - ARCHITECTURE.md
       - docs/design/updates.md
       - docs/design/scheduler.md
       - docs/design/node.md
       - docs/design/dataplane.md
+      - docs/reference/dataplane.md
       - docs/design/access.md
       - docs/design/volumes.md
       - docs/design/volume-transfers.md
