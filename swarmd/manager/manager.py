@@ -32,6 +32,7 @@ from swarmd.cluster.model.networkkeys import ROTATION
 from swarmd.cluster.model.revisions import REVISIONS
 from swarmd.cluster.model.schedules import HISTORIES
 from swarmd.cluster.model.transfers import TRANSFERS
+from swarmd.cluster.model.waitingjobs import check_docker_manager
 from swarmd.cluster.store import Event, Store, View
 from swarmd.manager.agentbroker import AgentBroker, TaskControl, VolumeControl
 from swarmd.manager.audit.auditlog import AuditLog
@@ -220,6 +221,7 @@ class Manager:
             self._peers,
             self._may_join,
             on_moved=joiner.found_at if joiner is not None else None,
+            check_docker_engine=lambda: check_docker_manager(self.store.view().all(api.Service)),
         )
 
     def _make_address(self) -> OwnAddress:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from copy import deepcopy
 from itertools import islice
 from typing import NamedTuple
 
@@ -41,19 +42,27 @@ def job_size(spec: api.ServiceSpec) -> JobSize:
     return JobSize(job.max_concurrent or concurrent, job.total_completions or total)
 
 
-def store_size(spec: api.ServiceSpec) -> None:
+def store_size(spec: api.ServiceSpec, *, waits: bool = False) -> None:
     """Put the size of a replicated job where it is stored. Can be repeated.
 
-    The size of a scheduled job moves into a label, so that a Docker Engine leader sees a job
-    without tasks, and runs nothing. See docs/decisions/0090-scheduled-jobs.md.
+    The size of a job that is scheduled, or that `waits` for another reason, moves into a label. A
+    Docker Engine leader then sees a job without tasks, and runs nothing. See
+    docs/decisions/0090-scheduled-jobs.md.
     """
     if not spec.HasField("replicated_job"):
         return
     size, job, labels = job_size(spec), spec.replicated_job, spec.annotations.labels
     labels.pop(JOB_SIZE_LABEL, None)
-    if SCHEDULE_LABEL in labels:
+    if waits or SCHEDULE_LABEL in labels:
         labels[JOB_SIZE_LABEL], size = f"{size.concurrent}/{size.total}", JobSize(0, 0)
     job.max_concurrent, job.total_completions = size
+
+
+def normalized(spec: api.ServiceSpec) -> api.ServiceSpec:
+    """Return a duplicate of a spec that is the same whether or not its job waits."""
+    spec = deepcopy(spec)
+    store_size(spec)
+    return spec
 
 
 def next_slots(spec: api.ServiceSpec, tasks: Sequence[api.Task]) -> Iterator[int]:

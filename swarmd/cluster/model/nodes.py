@@ -31,6 +31,11 @@ def swarmd_version(node: api.Node) -> str:
     return node.description.engine.labels.get(VERSION_LABEL, "")
 
 
+def is_docker_engine(node: api.Node) -> bool:
+    """True if a node has described itself, and does not run swarmd."""
+    return node.description.HasField("engine") and not swarmd_version(node)
+
+
 def lacks_engine(node: api.Node) -> bool:
     """True if a node has described itself as having no container engine to run tasks on."""
     if swarmd_version(node):

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.cluster.model.jobs import normalized
 from swarmd.cluster.model.resourcekind import Reader, ResourceKind
 
 REVISIONS_KEPT = 10
@@ -135,7 +136,7 @@ def stack_of(stored: api.Service | api.Secret | api.Config | api.Network) -> str
 
 def recorded_spec(spec: api.ServiceSpec, get: Lookup) -> api.ServiceSpec:
     """Return a spec as a revision stores it: with names in place of ids, and no credentials."""
-    spec = deepcopy(spec)
+    spec = normalized(spec)
     spec.task.force_update = 0
     if not spec.task.placement.ListFields():
         spec.task.ClearField("placement")

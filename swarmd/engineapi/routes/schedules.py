@@ -9,10 +9,11 @@ from contextlib import suppress
 from aiohttp import web
 
 from swarmd import api
-from swarmd.base.errors import AlreadyExists, InvalidArgument, NotFound
+from swarmd.base.errors import AlreadyExists, InvalidArgument, NotFound, SwarmError
 from swarmd.cluster.model import schedules
 from swarmd.cluster.model.jobs import store_size
 from swarmd.cluster.model.schedules import HISTORIES, History
+from swarmd.cluster.model.waitingjobs import conflict_warnings
 from swarmd.engineapi.authorization import acting_for, require_deployable
 from swarmd.engineapi.call import RestCall, subject_of
 from swarmd.engineapi.context import Context
@@ -55,9 +56,27 @@ async def prepare(context: Context, spec: api.ServiceSpec) -> list[str]:
     if leader and spec.HasField("global_job"):
         raise unavailable(
             f"{_DOCKER_LEADER.format(leader)}, and would run this global job at once, not at its "
-            "time. Try again when a swarmd manager leads"
+            "time. Use a replicated job, or demote the Docker Engine managers"
         )
     return [_PAUSED_WARNING.format(leader)] if leader else []
+
+
+async def check_update(context: Context, old: api.ServiceSpec, new: api.ServiceSpec) -> None:
+    """Raise a 503 `HTTPError` if the leader would start a run for a change of a job's schedule."""
+    is_scheduled = schedules.is_scheduled
+    would_run = new.HasField("global_job") if is_scheduled(new) else is_scheduled(old)
+    if would_run and (leader := await context.backend.leader_without(HISTORIES.name)):
+        raise unavailable(
+            f"{_DOCKER_LEADER.format(leader)}, and would run this job at once. Remove the job, or "
+            "demote the Docker Engine managers"
+        )
+
+
+def info_warnings(context: Context, nodes: Sequence[api.Node]) -> list[str]:
+    """Return a warning for /info if one of `nodes` would run a waiting job as the leader."""
+    with suppress(SwarmError):  # the manager is stopping
+        return context.backend.read(lambda view: conflict_warnings(view.all(api.Service), nodes))
+    return []
 
 
 async def list_schedules(context: Context, call: RestCall) -> web.StreamResponse:

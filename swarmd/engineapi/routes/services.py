@@ -11,6 +11,7 @@ from swarmd.base.images import registry_of
 from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.cluster.access.policy import may_keep_credentials
 from swarmd.cluster.audit.specs import describe_change
+from swarmd.cluster.model.jobs import normalized
 from swarmd.cluster.model.logins import login_of, share_login
 from swarmd.cluster.model.networks import names_warnings
 from swarmd.cluster.model.schedules import was_restored
@@ -226,6 +227,7 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     warnings += [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
     warnings += apply_profile(call, spec, networks)
     rollback = _rollback(call.query.get("rollback", ""))
+    await schedules.check_update(context, service.spec, service.previous_spec if rollback else spec)
     call.audit.detail = "rollback" if rollback else ""
     reply = await control.update_service(
         service_id=service.id,
@@ -245,7 +247,7 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
 
 def _note_change(call: RestCall, old: api.Service, new: api.Service) -> None:
     """Tell the audit log what an update changed, or that it had no effect."""
-    changed = describe_change(old.spec, new.spec)
+    changed = describe_change(normalized(old.spec), normalized(new.spec))
     if not changed and old.job_status != new.job_status:
         changed = "run ended" if was_restored(new) else "new run"
     call.audit.detail = ": ".join(filter(None, (call.audit.detail, changed)))

@@ -23,7 +23,7 @@ from swarmd.engineapi.convert.common import Json, put
 from swarmd.engineapi.convert.info import base_info
 from swarmd.engineapi.engine import parse_version
 from swarmd.engineapi.errors import HTTPError, status_and_message
-from swarmd.engineapi.routes import Table, volumes
+from swarmd.engineapi.routes import Table, schedules, volumes
 from swarmd.engineapi.routes.moves import blocked_drains
 from swarmd.engineapi.routes.swarm import engine_in_swarm
 from swarmd.gocompat.times import show_time
@@ -208,7 +208,7 @@ async def _add_cluster(context: Context, out: Json) -> None:
         with suppress(SwarmError):  # the manager is stopping
             if blocked := blocked_drains(context):
                 out["Warnings"] = [*out.get("Warnings", ()), *blocked]
-    if waiting := volumes.info_warnings(context):
+    if waiting := [*volumes.info_warnings(context), *schedules.info_warnings(context, nodes)]:
         out["Warnings"] = [*out.get("Warnings", ()), *waiting]
     for node in nodes:
         if node.manager_status.leader and node.description.hostname and not swarmd_version(node):

@@ -7,7 +7,9 @@ from swarmd.base.errors import FailedPrecondition, Internal, InvalidArgument, No
 from swarmd.base.labels import DRAIN_LABEL
 from swarmd.cluster.controllers.removal import with_removed
 from swarmd.cluster.model.moves import parse_deadline
+from swarmd.cluster.model.nodes import is_docker_engine
 from swarmd.cluster.model.quorum import can_remove, is_needed
+from swarmd.cluster.model.waitingjobs import check_docker_manager
 from swarmd.cluster.store import Transaction, number
 from swarmd.manager.controlapi.filters import matches_node
 from swarmd.manager.controlapi.members import manager_status, member_of
@@ -57,6 +59,9 @@ class NodeCalls(ObjectCalls):
             stored = find(tx, api.Node, id)
             if spec.desired_role == _WORKER and stored.spec.desired_role == _MANAGER:
                 self._check_demotion(tx, stored)
+            is_promotion = spec.desired_role == _MANAGER and stored.spec.desired_role == _WORKER
+            if is_promotion and is_docker_engine(stored):
+                check_docker_manager(tx.all(api.Service))
             return tx.update_node_spec(id, request.node_version.index, spec)
 
         with self.needs.asking(id, peer):

@@ -6,9 +6,9 @@ from swarmd import api
 from swarmd.base.errors import AlreadyExists, Conflict, FailedPrecondition
 from swarmd.base.labels import SKIP_RUN_LABEL
 from swarmd.base.timestamps import SECONDS_MIN, timestamp
-from swarmd.cluster.model import schedules
+from swarmd.cluster.model import schedules, waitingjobs
 from swarmd.cluster.model.freshness import keep_placement, missing_dependencies
-from swarmd.cluster.model.jobs import has_job_mode, store_size
+from swarmd.cluster.model.jobs import has_job_mode, normalized, store_size
 from swarmd.cluster.model.logins import is_same_but_for_login, share_login
 from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Transaction, View, edit
@@ -35,16 +35,15 @@ class ServiceCalls(ObjectCalls):
         validate.check_service_spec(spec)
         wanted = api.Service(id=self.new_id(), spec=spec)
         wanted.spec_version.SetInParent()
-        store_size(wanted.spec)
         if has_job_mode(spec):
             wanted.job_status.job_iteration.SetInParent()
             wanted.job_status.last_execution.CopyFrom(timestamp(self.needs.clock.now()))
         if schedules.is_scheduled(spec):
-            # A Docker Engine leader runs a global job only on nodes that are older than this.
-            wanted.job_status.last_execution.CopyFrom(timestamp(SECONDS_MIN))
+            wanted.job_status.last_execution.CopyFrom(timestamp(SECONDS_MIN))  # Go's "never"
             schedules.keep_waiting(wanted, self.needs.clock.now())
         elif skips_run:
             schedules.skip_run(wanted, self.needs.clock.now())
+        store_size(wanted.spec, waits=schedules.is_waiting_job(wanted))
 
         def check(tx: Transaction) -> None:
             validate.check_networks(tx, spec)
@@ -52,6 +51,7 @@ class ServiceCalls(ObjectCalls):
             validate.check_ingress_present(tx, spec)
             validate.check_payloads_exist(tx, spec)
             validate.check_no_cycle(tx, spec)
+            self._check_waiting(tx, wanted)
             wanted.previous_spec_version.index = _committed(tx)  # see `_has_seen_spec`
 
         name = spec.annotations.name
@@ -126,13 +126,15 @@ class ServiceCalls(ObjectCalls):
                 else:
                     _confirm(service, request.spec)
                 share_login(service.spec, service.previous_spec)
-            store_size(service.spec)
             if schedules.is_scheduled(stored.spec) or schedules.is_scheduled(service.spec):
                 schedules.keep_waiting(service, self.needs.clock.now())
             elif skips_run:
                 schedules.skip_run(service, self.needs.clock.now())
             elif service.HasField("job_status"):
                 schedules.start_run(service, self.needs.clock.now())
+            store_size(service.spec, waits=schedules.is_waiting_job(service))
+            store_size(service.previous_spec)
+            self._check_waiting(tx, service)
             keep_placement(service.spec, stored.spec)
             validate.check_ingress_present(tx, service.spec)
             validate.check_no_cycle(tx, service.spec)
@@ -141,6 +143,10 @@ class ServiceCalls(ObjectCalls):
             return tx.update(service)
 
         return api.UpdateServiceResponse(service=await self.needs.committer.update(change))
+
+    def _check_waiting(self, view: View, service: api.Service) -> None:
+        if waitingjobs.would_run_unasked(service):
+            waitingjobs.check_job(service, view.all(api.Node), self.needs.members())
 
     def _roll_back(self, view: View, service: api.Service, last: int) -> None:
         """Exchange current and previous spec, so that a second rollback undoes the first."""
@@ -210,12 +216,10 @@ def _check_update(view: View, stored: api.Service, spec: api.ServiceSpec) -> Non
 
 def _is_update(stored: api.Service, spec: api.ServiceSpec) -> bool:
     """True if `spec` changes more than the registry login, or continues a paused update."""
-    wanted = api.ServiceSpec()
-    wanted.CopyFrom(spec)
-    store_size(wanted)
+    wanted = normalized(spec)
     keep_placement(wanted, stored.spec)
     is_paused = stored.update_status.state in (_Update.PAUSED, _Update.ROLLBACK_PAUSED)
-    return is_paused or not is_same_but_for_login(wanted, stored.spec)
+    return is_paused or not is_same_but_for_login(wanted, normalized(stored.spec))
 
 
 def _confirm(service: api.Service, spec: api.ServiceSpec) -> None:

@@ -17,7 +17,7 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import Aborted, PermissionDenied
 from swarmd.base.timestamps import duration
 from swarmd.cluster.model.networkkeys import KeyTimes
-from swarmd.cluster.model.nodes import swarmd_version
+from swarmd.cluster.model.nodes import is_docker_engine
 from swarmd.cluster.store import Store
 from swarmd.manager.dispatcher.assignments import AssignmentSet
 from swarmd.manager.dispatcher.hub import Listener
@@ -53,7 +53,7 @@ def ends_with_its_daemon(node: api.Node) -> bool:
 
     Containers of swarmd workers continue.
     """
-    return node.description.HasField("engine") and not swarmd_version(node)
+    return is_docker_engine(node)
 
 
 class Dispatcher:

@@ -56,12 +56,13 @@ class RaftMembershipService:
         may_join: MayJoin,
         *,
         on_moved: Callable[[str, str], None] | None = None,
+        check_docker_engine: Callable[[], None] = lambda: None,
     ) -> None:
         """`check(addr, seconds, node_id)` asks the manager at `addr` whether it serves Raft.
 
         `may_join(node_id)` tells whether the node is a manager according to the store, and is not
         to be demoted. `on_moved(node_id, addr)` is called when a node names its address while this
-        one is still joining.
+        one is still joining. `check_docker_engine()` raises if no Docker Engine may join now.
         """
         self._node = node
         self._changes = changes
@@ -69,6 +70,7 @@ class RaftMembershipService:
         self._peers = peers
         self._may_join = may_join
         self._on_moved = on_moved
+        self._check_docker_engine = check_docker_engine
 
     async def join(self, request: api.JoinRequest, peer: Peer) -> api.JoinResponse:
         """Make the calling manager a member, once it can be reached at its address.
@@ -122,7 +124,8 @@ class RaftMembershipService:
         If this manager dies before it responds, the node must be able to ask each of the others.
         """
         self._admit(peer)
-        if peer.known_managers is None:
+        if peer.known_managers is None:  # swarmd always names them
+            self._check_docker_engine()
             return
         for member in self._node.membership.all():
             if member.addr and member.node_id not in peer.known_managers:
