@@ -14,13 +14,12 @@ from playwright.sync_api import Error, Page, expect
 from tests.harness.ca.tlsfiles import Authority
 from tests.harness.lab.browser import Browser, UiServer, require_browser, show
 from tests.harness.lab.lan import Host, Lan
+from tests.harness.lab.quorum import rest
 from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = pytest.mark.netns
 
 PORT = 8443  # on a host of its own
-# Milliseconds until a change must be on the page. Generous, for a busy machine.
-SOON = 45_000
 # Windows side by side. A browser has six connections, and one is left for their calls.
 WINDOWS = 5
 # Hides a tab, or shows it again. Without a screen, the browser would show them all.
@@ -75,7 +74,7 @@ def test_the_ui_goes_on_when_its_daemon_has_restarted(scene: Scene) -> None:
         expect(page.locator("main")).to_contain_text("m1")
         scene.manager.start()
         scene.manager.ctl("network", "create", "--driver", "overlay", "later")
-        expect(show(page, "networks")).to_contain_text("later", timeout=SOON)
+        expect(show(page, "networks")).to_contain_text("later")
         expect(page.locator("html[data-live=yes]")).to_be_attached()
 
 
@@ -90,12 +89,12 @@ def test_a_daemon_that_hangs_is_noticed_and_gets_no_change(scene: Scene) -> None
             page.get_by_label("Number of tasks").fill("3")
             page.get_by_role("button", name="Scale").click()
             silence = "The daemon has not answered for 10 seconds."
-            expect(page.locator("#news")).to_contain_text(f"Not changed: {silence}", timeout=SOON)
-            expect(page.locator("header")).to_contain_text(silence, timeout=SOON)
+            expect(page.locator("#news")).to_contain_text(f"Not changed: {silence}")
+            expect(page.locator("header")).to_contain_text(silence)
         finally:
             os.kill(scene.manager.pid, signal.SIGCONT)
-        expect(page.locator("html[data-live=yes]")).to_be_attached(timeout=SOON)
-    found = scene.manager.json("service", "inspect", "late")[0]["Spec"]["Mode"]
+        expect(page.locator("html[data-live=yes]")).to_be_attached()
+    found = rest(scene.manager, "GET", "/services/late")["Spec"]["Mode"]
     assert found == {"Replicated": {"Replicas": 1}}
     scene.manager.ctl("service", "rm", "late")
 
@@ -108,7 +107,7 @@ def test_a_change_is_shown_even_if_its_first_reading_fails(scene: Scene) -> None
         page.route("**/networks?*", lambda route: route.fulfill(status=503, json=error), times=1)
         with page.expect_response("**/networks?*"):
             scene.manager.ctl("network", "create", "--driver", "overlay", "again")
-        expect(show(page, "networks")).to_contain_text("again", timeout=SOON)
+        expect(show(page, "networks")).to_contain_text("again")
         expect(page.locator("html[data-live=yes]")).to_be_attached()
 
 
@@ -119,7 +118,7 @@ def test_a_change_is_shown_even_if_the_clock_of_the_browser_is_ahead(scene: Scen
         page.goto(server.address)
         page.wait_for_selector("html[data-live=yes]")
         scene.manager.ctl("network", "create", "--driver", "overlay", "ahead")
-        expect(show(page, "networks")).to_contain_text("ahead", timeout=SOON)
+        expect(show(page, "networks")).to_contain_text("ahead")
 
 
 def test_the_loss_of_a_majority_is_said_first(scene: Scene) -> None:
@@ -128,10 +127,10 @@ def test_the_loss_of_a_majority_is_said_first(scene: Scene) -> None:
         other.ctl("join", "--token", one.token("manager"), f"{one.ip}:2377")
         with UiServer(scene.workstation, one) as server:
             main = show(scene.browser.open(server.address), "cluster")
-            expect(main).to_contain_text("none may be lost", timeout=SOON)
+            expect(main).to_contain_text("none may be lost")
             other.kill()
             notice = main.locator(".notices li").first
-            expect(notice).to_contain_text("more than half of the managers", timeout=SOON)
+            expect(notice).to_contain_text("more than half of the managers")
 
 
 def test_the_daemon_serves_the_ui_to_those_with_a_certificate(scene: Scene) -> None:
@@ -161,7 +160,7 @@ def test_windows_side_by_side_are_all_live(scene: Scene) -> None:
             pages.append(another(pages[0]))
         scene.manager.ctl("network", "create", "--driver", "overlay", "wide")
         for page in pages:
-            expect(show(page, "networks")).to_contain_text("wide", timeout=SOON)
+            expect(show(page, "networks")).to_contain_text("wide")
 
 
 def test_a_new_tab_gets_the_session_of_an_open_one(scene: Scene) -> None:
@@ -170,7 +169,7 @@ def test_a_new_tab_gets_the_session_of_an_open_one(scene: Scene) -> None:
         first = scene.browser.open(server.address)
         second = first.context.new_page()
         second.goto(server.origin)
-        expect(second.locator("main")).to_contain_text("m1", timeout=SOON)
+        expect(second.locator("main")).to_contain_text("m1")
 
 
 def test_the_ui_is_shown_even_if_the_browser_makes_no_frames(scene: Scene) -> None:
@@ -191,7 +190,7 @@ def test_hidden_tabs_make_room_for_others(scene: Scene) -> None:
         pages[-1].evaluate(HIDE, True)
         pages[0].evaluate(HIDE, False)
         scene.manager.ctl("network", "create", "--driver", "overlay", "tabs")
-        expect(show(pages[0], "networks")).to_contain_text("tabs", timeout=SOON)
+        expect(show(pages[0], "networks")).to_contain_text("tabs")
 
 
 def test_a_service_is_scaled_and_updated_with_care(scene: Scene) -> None:
@@ -217,16 +216,16 @@ def test_a_service_is_scaled_and_updated_with_care(scene: Scene) -> None:
         expect(news).to_contain_text("at most 100,000 tasks")
         expect(field).to_have_value("1")
         scale("150", "Scale")
-        expect(main).to_contain_text("0 of 150", timeout=SOON)
+        expect(main).to_contain_text("0 of 150")
         page.get_by_role("button", name="Change image").click()
         page.locator("dialog input").fill("box:2")
         page.keyboard.press("Enter")
         page.get_by_role("button", name="Use it anyway").click()
-        expect(main.locator(".facts")).to_contain_text("box:2", timeout=SOON)
+        expect(main.locator(".facts")).to_contain_text("box:2")
         page.get_by_role("button", name="Roll back").click()
         expect(page.locator("dialog .changes")).to_have_text("Imagebox:2box:1")
         page.locator("dialog").get_by_role("button", name="Roll back").click()
-        expect(main.locator(".facts")).to_contain_text("box:1", timeout=SOON)
+        expect(main.locator(".facts")).to_contain_text("box:1")
         scene.manager.ctl("service", "rm", "web")
 
 
@@ -236,7 +235,7 @@ def test_an_image_gets_the_digest_that_its_registry_has(scene: Scene) -> None:
     service = scene.manager.ctl(*create, f"{name}:latest@{digests[0]}").stdout.strip()
 
     def image() -> Any:
-        spec = scene.manager.json("service", "inspect", "pin")[0]["Spec"]
+        spec = rest(scene.manager, "GET", "/services/pin")["Spec"]
         return spec["TaskTemplate"]["ContainerSpec"]["Image"]
 
     with scene.serve("--allow-changes") as server:
@@ -247,7 +246,7 @@ def test_an_image_gets_the_digest_that_its_registry_has(scene: Scene) -> None:
             page.get_by_role("button", name="Change image").click()
             page.locator("dialog input").fill(wanted)
             page.keyboard.press("Enter")
-            expect(page.locator("#news")).to_contain_text(said, timeout=SOON)
+            expect(page.locator("#news")).to_contain_text(said)
 
         change(f"{name}:latest", "Nothing was changed")  # the registry cannot be reached
         answer = {"Descriptor": {"digest": digests[1]}}
@@ -281,7 +280,7 @@ def test_keys_that_are_hit_by_chance_stop_no_service(scene: Scene) -> None:
         page.get_by_role("dialog").get_by_role("button", name="Cancel").click()
         field.fill("3")
         main.get_by_role("button", name="Scale").click()
-        expect(main).to_contain_text("0 of 3", timeout=SOON)
+        expect(main).to_contain_text("0 of 3")
         assert [one["Mode"]["Replicated"]["Replicas"] for one in sent] == [3]
     scene.manager.ctl("service", "rm", "db")
 
@@ -289,7 +288,7 @@ def test_keys_that_are_hit_by_chance_stop_no_service(scene: Scene) -> None:
 def test_the_only_manager_without_containers_can_be_neither_activated_nor_demoted(
     scene: Scene,
 ) -> None:
-    node = scene.manager.json("node", "inspect", "m1")[0]["ID"]
+    node = rest(scene.manager, "GET", "/nodes/m1")["ID"]
     with scene.serve("--allow-changes") as server:
         picked = show(scene.browser.open(server.address), f"topology/{node}").locator(".detail")
         expect(picked).to_contain_text("no container engine")
@@ -306,3 +305,4 @@ def test_permanent_tokens_are_shown_unless_they_are_turned_off(scene: Scene) -> 
         page.reload()
         page.wait_for_selector("html[data-live=yes]")
         expect(tokens).to_have_count(0)
+    scene.manager.ctl("update", "--permanent-tokens", "allow")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from playwright.sync_api import Page, Route
+from playwright.sync_api import BrowserContext, Page, Route
 
 from swarmd import api
 from swarmd.cluster.model.names import MANAGER_ROLE
@@ -35,8 +35,8 @@ Json = dict[str, Any]
 
 
 @pytest.fixture(scope="module")
-def page() -> Iterator[Page]:
-    """Return an empty page that has the modules in `window.modules`."""
+def profile() -> Iterator[BrowserContext]:
+    """Return a profile in which `SITE` serves an empty page and the modules."""
     require_browser()
 
     def respond(route: Route) -> None:
@@ -46,8 +46,15 @@ def page() -> Iterator[Page]:
         route.fulfill(body=body, content_type=file.content_type if file else "text/html")
 
     with Browser() as browser:
-        found = browser.profile().new_page()
+        found = browser.profile()
         found.route(f"{SITE}/**", respond)
+        yield found
+
+
+@pytest.fixture
+def page(profile: BrowserContext) -> Iterator[Page]:
+    """Return an empty page that has the modules in `window.modules`."""
+    with profile.new_page() as found:
         found.goto(SITE)
         found.evaluate("async () => { window.modules = await import('/page.js'); }")
         yield found

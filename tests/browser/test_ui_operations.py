@@ -58,14 +58,21 @@ def scene() -> Iterator[Scene]:
         manager = lab.node("m", args=args)
         stack = ("--label", "com.docker.stack.namespace=shop")
         lab.service("shop_web", *stack, "--reserve-memory", "64M", "--reserve-cpu", "0.25")
+        manager.ctl("user", "create", "ada", "--role=admin", f"--out={manager.root}/ada")
         with Browser(lab.lan.host("workstation")) as browser:
             yield Scene(lab, manager, browser)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(autouse=True)
+def close_profiles(scene: Scene) -> Iterator[None]:
+    yield
+    scene.browser.close_profiles()
+
+
+@pytest.fixture
 def page(scene: Scene) -> Page:
     """Return the page of an admin."""
-    return scene.sign_in("ada", "admin")
+    return scene.open_as("ada")
 
 
 def test_real_use_is_beside_the_reservations(scene: Scene, page: Page) -> None:
@@ -141,7 +148,6 @@ def test_the_page_offers_only_what_the_role_may_do(
         ).to_contain_text(f"{name} changed it: {changes}", timeout=SOON)
     entries = scene.lab.get(f"/swarmd/audit?user={name}")["Entries"]
     assert [entry["Action"] for entry in entries] == ["service-update"] * may_change  # no 403
-    page.context.close()
 
 
 def test_a_waiting_task_names_its_volume_the_node_and_the_ways_out(scene: Scene) -> None:

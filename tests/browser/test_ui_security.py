@@ -62,6 +62,12 @@ def browser(workstation: tuple[Host, Swarmd]) -> Iterator[Browser]:
         yield made
 
 
+@pytest.fixture(autouse=True)
+def close_profiles(browser: Browser) -> Iterator[None]:
+    yield
+    browser.close_profiles()
+
+
 @pytest.fixture
 def server(workstation: tuple[Host, Swarmd]) -> Iterator[UiServer]:
     with UiServer(*workstation) as made:
@@ -116,7 +122,7 @@ def test_a_stolen_address_opens_nothing_after_its_key_was_used(
     thief.goto(server.address)
     expect(thief.locator("body")).to_contain_text("swarmctl ui")
     expect(thief.locator("body")).not_to_contain_text("m1")
-    assert thief.locator("html[data-live=yes]").count() == 0
+    expect(thief.locator("html[data-live=yes]")).to_have_count(0)
 
 
 def test_a_page_of_another_origin_learns_nothing_and_does_not_use_up_the_key(
@@ -157,7 +163,7 @@ def test_another_process_at_the_port_of_an_ended_server_is_not_believed(
         page = browser.open(server.address)
         port = urlsplit(server.origin).port or 0
     with site_of(workstation[0], Stranger, port):
-        expect(page.locator("main")).to_contain_text("This page has no session", timeout=45_000)
+        expect(page.locator("main")).to_contain_text("This page has no session")
         assert heard == [("/session/proof", None)]
         other = page.context.new_page()
         other.goto(f"http://127.0.0.1:{port}/")

@@ -22,25 +22,22 @@ from tests.harness.lab.engines import Engine, Lan, import_busybox, require_engin
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(240)]
 
-# Milliseconds until a change in the swarm must be on the page. Generous, for a busy machine.
-SOON = 45_000
 CREATE = ("service", "create", "--detach", "--no-resolve-image", "--name")
 SLEEP = ("box:latest", "/bin/busybox", "sleep", "1d")
 
 
 @dataclass(frozen=True)
 class Scene:
-    """A stock manager and two pages that show it."""
+    """A stock manager and a page that shows it."""
 
     lan: Lan
     manager: Engine
     page: Page
-    reader: Page
-    """A page that may not change anything."""
+    browser: Browser
 
 
 @pytest.fixture(scope="module")
-def scene() -> Iterator[Scene]:
+def swarm() -> Iterator[tuple[Lan, Engine, Browser, UiServer]]:
     """Run a stock manager that also runs tasks."""
     require_engine()
     require_browser()
@@ -52,11 +49,19 @@ def scene() -> Iterator[Scene]:
         workstation = lan.host("workstation")
         with (
             UiServer(workstation, manager, "--allow-changes") as server,
-            UiServer(workstation, manager) as reading,
             Browser(workstation) as browser,
         ):
-            pages = [browser.open(each.address) for each in (server, reading)]
-            yield Scene(lan, manager, *pages)
+            yield lan, manager, browser, server
+
+
+@pytest.fixture
+def scene(swarm: tuple[Lan, Engine, Browser, UiServer]) -> Iterator[Scene]:
+    """Open a page for one test. Afterwards, remove the services that the test has left."""
+    lan, manager, browser, server = swarm
+    yield Scene(lan, manager, browser.visit(server), browser)
+    browser.close_profiles()
+    for service in manager.docker("service", "ls", "--quiet").stdout.split():
+        manager.docker("service", "rm", service)
 
 
 def test_every_view_works_and_says_what_a_stock_manager_lacks(scene: Scene) -> None:
@@ -82,11 +87,11 @@ def test_every_view_works_and_says_what_a_stock_manager_lacks(scene: Scene) -> N
 def test_tasks_are_followed_without_a_stream_of_their_changes(scene: Scene) -> None:
     scene.manager.docker(*CREATE, "web", "--replicas", "2", *SLEEP)
     running = show(scene.page, "topology").locator("[title^='web.'][data-state=running]")
-    expect(running).to_have_count(2, timeout=SOON)
+    expect(running).to_have_count(2)
     scene.manager.docker("service", "scale", "--detach", "web=3")
-    expect(running).to_have_count(3, timeout=SOON)
+    expect(running).to_have_count(3)
     scene.manager.docker("service", "rm", "web")
-    expect(running).to_have_count(0, timeout=SOON)
+    expect(running).to_have_count(0)
 
 
 def test_tasks_are_read_after_an_event_without_the_usual_pause(scene: Scene) -> None:
@@ -99,7 +104,7 @@ def test_tasks_are_read_after_an_event_without_the_usual_pause(scene: Scene) -> 
         page.add_init_script(endless)
         page.goto(server.address)
         page.wait_for_selector("html[data-live=yes]")
-        with page.expect_request(lambda one: "/tasks?filters" in one.url, timeout=SOON):
+        with page.expect_request(lambda one: "/tasks?filters" in one.url):
             scene.manager.docker(*CREATE, "soon", "--replicas", "0", *SLEEP)
     scene.manager.docker("service", "rm", "soon")
 
@@ -111,8 +116,10 @@ def test_the_permanent_tokens_are_shown_only_to_those_who_may_change(
     token = scene.manager.docker("swarm", "join-token", "-q", role).stdout.strip()
     command = f"docker swarm join --token {token} {scene.manager.ip}:2377"
     expect(show(scene.page, "join")).to_contain_text(command)
-    expect(show(scene.reader, "join")).to_contain_text("This page may only read")
-    assert token not in scene.reader.content()
+    with UiServer(scene.lan.host("workstation"), scene.manager) as reading:
+        reader = scene.browser.open(reading.address)
+        expect(show(reader, "join")).to_contain_text("This page may only read")
+        assert token not in reader.content()
 
 
 def test_a_worker_joins_by_the_copied_command_takes_part_in_an_update_and_is_lost(
@@ -121,21 +128,22 @@ def test_a_worker_joins_by_the_copied_command_takes_part_in_an_update_and_is_los
     page, manager = scene.page, scene.manager
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     show(page, "join").get_by_role("button", name="Copy").first.click()
+    expect(page.get_by_role("button", name="Copied")).to_be_visible()
     command = page.evaluate("navigator.clipboard.readText()")
     with Engine("second", lan=scene.lan) as second:
         import_busybox(second)
         second.docker(*shlex.split(command)[1:])
         column = show(page, "topology").locator(".column", has_text="second")
-        expect(column).to_contain_text("CPU", timeout=SOON)
+        expect(column).to_contain_text("CPU")
         options = ("--replicas", "4", "--update-delay", "1s", "--stop-grace-period", "1s")
         manager.docker(*CREATE, "web", *options, *SLEEP)
         running = page.locator(".column:not(.away) [title^='web.'][data-state=running]")
-        expect(running).to_have_count(4, timeout=SOON)
+        expect(running).to_have_count(4)
         update = ("service", "update", "--detach", "--force", "web")
         steps = steps_of_update(running, lambda: manager.docker(*update))
         assert len(steps) > 2, f"the update was seen only in these steps: {steps}"
         expect(column.locator("[data-state=running]").first).to_be_visible()
         second.kill()
-        expect(column).to_contain_text("down", timeout=SOON)
-        expect(running).to_have_count(4, timeout=SOON)
+        expect(column).to_contain_text("down")
+        expect(running).to_have_count(4)
         manager.docker("service", "rm", "web")

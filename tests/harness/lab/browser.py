@@ -11,7 +11,9 @@ network, so it reaches the hosts of the LAN and nothing else.
 from __future__ import annotations
 
 import contextlib
+import ctypes.util
 import itertools
+import json
 import os
 import re
 import shutil
@@ -41,6 +43,10 @@ ADDRESS = re.compile(r"https?://\S+/#key=\S+")
 Colours = Literal["light", "dark"]
 DESKTOP, PHONE = ViewportSize(width=1280, height=720), ViewportSize(width=360, height=640)
 
+# How long assertions and actions wait for the page. Generous, for a busy machine.
+PATIENCE_SECONDS = 45
+expect.set_options(timeout=PATIENCE_SECONDS * 1000)
+
 # Chromium would otherwise ask its makers for updates and settings.
 OPTIONS = (
     "--disable-background-networking",
@@ -65,6 +71,7 @@ def chromium() -> str | None:
 def require_browser() -> None:
     """If no browser can run, skip the calling test; fail it if SWARMD_REQUIRE_ENGINE=1."""
     gate(missing() or (None if chromium() else "chromium is not installed"))
+    gate(None if ctypes.util.find_library("atomic") else "Playwright needs the package libatomic1")
 
 
 def _settle_network(host: Host) -> None:
@@ -95,6 +102,7 @@ class Browser:
         if host is None:  # Chromium looks up its maker's hosts, and this machine may have a route
             self._options.append("--host-resolver-rules=MAP * ~NOTFOUND")
         self._stack = contextlib.ExitStack()
+        self._sessions: dict[UiServer, str] = {}
 
     def __enter__(self) -> Self:
         if self._host:
@@ -122,7 +130,9 @@ class Browser:
 
     def profile(self, **settings: Any) -> BrowserContext:
         """Return a new, empty profile. `settings` are those of Playwright's `new_context`."""
-        return self._browser.new_context(**settings)
+        profile = self._browser.new_context(**settings)
+        profile.set_default_timeout(PATIENCE_SECONDS * 1000)
+        return profile
 
     def close_profiles(self) -> None:
         """Close all profiles with their pages, which would otherwise go on polling."""
@@ -133,6 +143,21 @@ class Browser:
         """Open `address` in a new profile, and wait until the page receives live updates."""
         page = self.profile(**settings).new_page()
         page.goto(address)
+        page.wait_for_selector("html[data-live=yes]")
+        return page
+
+    def visit(self, server: UiServer) -> Page:
+        """Open a server's page in a new profile, as `open` does, but any number of times.
+
+        The key in the server's address works only once, so later pages get the first one's session.
+        """
+        if server not in self._sessions:
+            page = self.open(server.address)
+            self._sessions[server] = json.dumps(page.evaluate("({...sessionStorage})"))
+            return page
+        page = self.profile().new_page()
+        page.add_init_script(f"Object.assign(sessionStorage, {self._sessions[server]})")
+        page.goto(server.origin)
         page.wait_for_selector("html[data-live=yes]")
         return page
 
@@ -204,8 +229,22 @@ class UiServer:
 
 def views_of(page: Page) -> list[str]:
     """Return the names of the page's views, as its links give them."""
-    links = page.locator("nav a").all()
-    return [(link.get_attribute("href") or "").removeprefix("#/") for link in links]
+    links = page.locator("nav a")
+    expect(links.first).to_be_visible()
+    return list(links.evaluate_all("all => all.map((link) => link.hash.slice('#/'.length))"))
+
+
+def expect_layout(what: str, holds: Callable[..., bool], *elements: Locator) -> None:
+    """Wait until `holds` is true of the elements' boxes, each with x, y, width and height.
+
+    An element has no box for a moment when the page replaces it. Raises `TimeoutError`.
+    """
+
+    def check() -> bool:
+        boxes = [element.bounding_box() for element in elements]
+        return all(boxes) and holds(*boxes)
+
+    wait_until(what, check, PATIENCE_SECONDS)
 
 
 def show(page: Page, view: str) -> Locator:
@@ -251,5 +290,5 @@ def steps_of_update(blocks: Locator, update: Callable[[], object]) -> set[int]:
         seen.add(len(now - before))
         return len(now - before) == len(now) == len(before)
 
-    wait_until("all tasks are replaced", replaced)
+    wait_until("all tasks are replaced", replaced, 2 * PATIENCE_SECONDS)
     return seen
