@@ -9,15 +9,19 @@ a deadline: on a busy machine any of them may take a while once.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import asyncio
+import gc
+from collections.abc import Callable, Generator, Iterator
 from hashlib import sha256
 from pathlib import Path
 
 import pytest
 from hypothesis import settings
 
+from tests.harness import skips
 from tests.harness.lab.daemons import daemon_place
 from tests.harness.lab.engines import Lan, require_engine
+from tests.harness.virtual import SteadyLoop, VirtualLoop
 
 settings.register_profile("gate", deadline=None, derandomize=True)
 settings.register_profile("nightly", deadline=None, print_blob=True)
@@ -76,6 +80,33 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         module = test.partition("::")[0]
         if module.startswith(SLOW_FOLDERS) and not FIRST_STAGE & {module, test}:
             item.add_marker(pytest.mark.extended)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from modules and tests, which live until the end."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+def pytest_asyncio_loop_factories(
+    item: pytest.Item,
+) -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
+    """Choose the event loop of an `async` test."""
+    return {"loop": VirtualLoop if item.get_closest_marker("virtual_time") else SteadyLoop}
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Say what was skipped, and what to install."""
+    if skipped := terminalreporter.stats.get("skipped"):
+        terminalreporter.section("skipped tests")
+        for line in skips.report(test.longrepr[2].removeprefix("Skipped: ") for test in skipped):
+            terminalreporter.line(line)
 
 
 @pytest.fixture

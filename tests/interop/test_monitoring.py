@@ -13,7 +13,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from tests.harness.lab.engines import gate, require_engine, wait_until
+from tests.harness.lab.engines import require_engine, require_programs, wait_until
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.process import ROOT
 
@@ -28,7 +28,7 @@ PORT = 9324
 
 
 def promtool(*words: str | Path) -> None:
-    gate(None if shutil.which("promtool") else "promtool is not installed")
+    require_programs("promtool")
     done = subprocess.run(["promtool", *words], capture_output=True, text=True, timeout=100)
     assert done.returncode == 0, done.stdout + done.stderr
 

@@ -20,6 +20,7 @@ from swarmd.cluster.ca.certificates import KeyPair, RootCA, identity, new_key_an
 from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.root import cross_sign, load_root, new_root
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
+from tests.harness.lab.engines import require_programs
 
 REST = Path(__file__).parents[1] / "fixtures" / "rest"
 NOW = 1_792_600_578.5  # not a full minute, and in its second half
@@ -189,6 +190,7 @@ def test_csr_has_an_empty_subject() -> None:
 
 
 def openssl(*arguments: str) -> subprocess.CompletedProcess[str]:
+    require_programs("openssl")
     return subprocess.run(["openssl", *arguments], capture_output=True, text=True, check=False)
 
 

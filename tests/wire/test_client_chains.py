@@ -19,6 +19,7 @@ from swarmd.transport.connections.clientchain import CERTIFICATES_MAX, PARTS_MAX
 from swarmd.transport.connections.tls import load_pair, new_context
 from swarmd.transport.connections.tlsconnection import TlsConnection
 from swarmd.transport.http.tls import secured
+from tests.harness.lab.engines import require_programs
 from tests.wire.rpc_kit import Root, serving
 
 WAYS = pytest.mark.parametrize(
@@ -83,6 +84,7 @@ async def knock(place: Path, root: Root, way: str, *chains: bytes) -> list[str]:
 
 
 def openssl(place: Path, line: str) -> bytes:
+    require_programs("openssl")
     command = ["openssl", *line.split()]
     return subprocess.run(command, cwd=place, input=b"", capture_output=True, timeout=30).stdout
 

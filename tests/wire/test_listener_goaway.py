@@ -101,13 +101,15 @@ async def test_connections_leave_nothing_behind() -> None:
             async with dialled(server, outsider) as client:
                 await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
+    def open_files() -> int:
+        gc.collect()
+        return len(os.listdir("/proc/self/fd"))
+
     async with serving(services, root.issue("m1", "swarm-manager")) as server:
         counts = []
         for _ in range(4):
             await asyncio.gather(*(one(number) for number in range(10)))
             await eventually(lambda: not len(server.clients) and not served.open)
-            gc.collect()
-            await asyncio.sleep(0.1)
-            counts.append(len(os.listdir("/proc/self/fd")))
+            counts.append(open_files())
+        await eventually(lambda: open_files() <= counts[0] + 3)  # gRPC's threads close theirs later
         assert not len(server.clients) and not len(server.calls) and not served.open
-    assert counts[-1] <= counts[0] + 3, counts

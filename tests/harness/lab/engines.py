@@ -34,6 +34,7 @@ __all__ = [
     "import_busybox",
     "require_engine",
     "require_netns",
+    "require_programs",
     "wait_until",
 ]
 BUSYBOX = Path("/usr/bin/busybox")
@@ -64,11 +65,20 @@ def require_engine(*tools: str) -> None:
 
     With SWARMD_REQUIRE_ENGINE=1 the test fails instead.
     """
-    reason = missing()
-    for tool in ("dockerd", "docker", "containerd", *tools):
-        if reason is None and shutil.which(tool) is None:
-            reason = f"{tool} is not installed"
-    gate(reason)
+    require_netns()
+    require_programs("dockerd", "docker", "containerd", "iptables", *tools)
+    gate(None if _has_static_busybox() else "the tests' images need the package busybox-static")
+
+
+def require_programs(*names: str) -> None:
+    """Skip the calling test if a program is missing; fail it if SWARMD_REQUIRE_ENGINE=1."""
+    gate(next((f"{name} is not installed" for name in names if not shutil.which(name)), None))
+
+
+@functools.cache
+def _has_static_busybox() -> bool:
+    linked = subprocess.run(["ldd", BUSYBOX], capture_output=True)
+    return BUSYBOX.exists() and b"=>" not in linked.stdout
 
 
 @functools.cache

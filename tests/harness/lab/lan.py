@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import functools
 import itertools
 import os
 import random
@@ -40,13 +41,16 @@ done
 """
 
 
+@functools.cache
 def missing() -> str | None:
     """Return why namespaces cannot be used here, or None if they can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
-    for tool in ("unshare", "nsenter", "ip"):
+    for tool in ("unshare", "nsenter", "ip", "sysctl"):
         if shutil.which(tool) is None:
             return f"{tool} is not installed"
+    if subprocess.run(["unshare", "--net", "--mount", "true"], capture_output=True).returncode:
+        return "root may not create namespaces here: a container must be privileged"
     return None
 
 

@@ -11,7 +11,6 @@ from typing import Any
 from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base.aio import Tasks
-from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.ca.envelope import decryptor, secretbox
@@ -19,16 +18,14 @@ from swarmd.cluster.store import Store
 from swarmd.manager.commit import Committer
 from swarmd.manager.raft.node import MemberChanges, MemberFiles, NotMember, RaftNode
 from swarmd.manager.raft.wal.files import Files
+from tests.harness.virtual import LoopClock
 
 KEY = b"k" * 32
 TICK_SECONDS = 0.02
 
 
 class Quick(Files):
-    """Files whose writes do not wait for the disk.
-
-    With the short ticks here, a slow disk would look like a silent leader.
-    """
+    """Files whose writes do not wait for the disk."""
 
     def sync(self, fd: int) -> None:
         """Do nothing, so that tests do not depend on the speed of the disk."""
@@ -121,7 +118,7 @@ class SimTransport:
 
 
 class Group:
-    """Members that know each other's addresses. Use inside `async with Tasks()`."""
+    """Members that know each other's addresses. Use on virtual time, inside `Tasks()`."""
 
     def __init__(self, root: Path, tasks: Tasks) -> None:
         self._root = root
@@ -144,7 +141,7 @@ class Group:
         `joined` is the response to its Join call; None is for the first member of a group.
         """
         self._seed += 1
-        clock, entropy = SystemClock(), SeededEntropy(self._seed)
+        clock, entropy = LoopClock(), SeededEntropy(self._seed)
         member_files = MemberFiles(
             self._root / name,
             f"node-{name}",

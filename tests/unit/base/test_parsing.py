@@ -19,6 +19,8 @@ from swarmd.transport.rpc import methods
 from tests.harness.raft.raftnodes import Group, One
 from tests.harness.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 MARK, LATIN1, SHOWN = "@@", b"\xfcb", "\ufffdb"
 
 

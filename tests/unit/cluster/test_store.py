@@ -522,9 +522,9 @@ def _timed(work: Callable[[], None]) -> float:
 
     best = 1.0
     for _ in range(20):
-        begun = time.perf_counter()
+        begun = time.thread_time()
         work()
-        best = min(best, time.perf_counter() - begun)
+        best = min(best, time.thread_time() - begun)
     return best
 
 

@@ -15,6 +15,8 @@ from swarmd.engineapi.backend import ObjectChange
 from swarmd.engineapi.eventlog import EVENTS_KEPT_MAX, RETRY_SECONDS, EventLog
 from tests.wire.rest_kit import FakeBackend
 
+pytestmark = pytest.mark.virtual_time
+
 
 def entry(first: int, count: int) -> list[ObjectChange]:
     """Return a log entry that created networks."""

@@ -25,6 +25,8 @@ from swarmd.manager.audit.files import AuditFiles
 from swarmd.manager.audit.requestlog import RequestLog
 from tests.harness.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 EVERYTHING = api.AuditQuery(limit=1000, verify=True)
 
 

@@ -28,6 +28,8 @@ from tests.harness.ca.ca_kit import CLUSTER_ID, World, report
 from tests.harness.virtual import run_virtual
 from tests.harness.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 
 @asynccontextmanager
 async def following(directory: Path, world: World, started: bool = True) -> AsyncIterator[AuditLog]:

@@ -19,6 +19,8 @@ from swarmd.manager.raft.node.proposals import encode_request
 from tests.harness.virtual import run_virtual
 from tests.harness.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 
 class FakeLog:
     """A log whose entries are committed when the test says so."""

@@ -19,6 +19,8 @@ from swarmd.manager.outbox import OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX
 from tests.harness.manager.localstore import LocalCommitter, RpcClient
 from tests.harness.waiting import soon
 
+pytestmark = pytest.mark.virtual_time
+
 S = api.TaskState
 INCOMPLETE = (
     "warning: incomplete log stream. some logs could not be retrieved for the following reasons: "

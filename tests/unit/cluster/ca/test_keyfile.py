@@ -21,6 +21,7 @@ from swarmd.cluster.ca import keyfile, keys, pem
 from swarmd.cluster.ca.errors import CAError, InvalidKEK, InvalidPEM
 from swarmd.cluster.ca.keyfile import KEK, KeyFile
 from tests.harness.ca.ca_kit import strip_headers
+from tests.harness.lab.engines import require_programs
 
 ENTROPY = SeededEntropy(1)
 KEY = keys.new_key()
@@ -65,6 +66,7 @@ def test_manager_file_locked() -> None:
 
 
 def test_openssl_finds_the_stock_algorithms_in_a_locked_key(tmp_path: Path) -> None:
+    require_programs("openssl")
     text = strip_headers(keyfile.write(KeyFile(PLAIN, LOCK), ENTROPY))
     (tmp_path / "key").write_bytes(text)
     done = subprocess.run(

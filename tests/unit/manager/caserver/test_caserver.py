@@ -34,6 +34,8 @@ from swarmd.transport.rpc.peer import Peer
 from tests.harness.ca.ca_kit import CLUSTER_ID, State, World
 from tests.harness.manager.localstore import LocalCommitter
 
+pytestmark = pytest.mark.virtual_time
+
 ANYBODY = Peer(remote_addr="10.0.0.9:5")
 CSR = new_key_and_csr()[1]
 BAD_TOKEN = "A valid join token is necessary to join this cluster"

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base.aio import Tasks
+from swarmd.base.aio import Tasks, until_true
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.cluster import jointokens
 from swarmd.cluster.ca import tokens
@@ -25,6 +25,8 @@ from tests.harness.ca.ca_kit import CLUSTER_ID, NOW, World
 from tests.harness.raft.raftnodes import Group, One
 from tests.harness.waiting import eventually
 from tests.unit.manager.caserver.test_caserver import running
+
+pytestmark = pytest.mark.virtual_time
 
 HERE = Peer(remote_addr="10.0.0.9:5")
 AVAILABILITY = api.NodeSpec.Availability
@@ -174,7 +176,7 @@ async def test_200_parallel_joins_over_a_change_of_leader_admit_50(tmp_path: Pat
             return one.node.is_leader() and one.node.id not in group.network.cut
 
         async def depose() -> None:
-            await eventually(lambda: used(first.store) >= 10)
+            await until_true(lambda: used(first.store) >= 10, first.store.subscribe)
             group.network.cut.add(first.node.id)
 
         tasks.spawn(depose(), "depose")

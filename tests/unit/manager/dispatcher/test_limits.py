@@ -18,6 +18,8 @@ from tests.harness.manager.localstore import RpcClient
 from tests.harness.virtual import run_virtual
 from tests.unit.manager.dispatcher.test_service import N, S, World, a_node, a_task, named, soon
 
+pytestmark = pytest.mark.virtual_time
+
 
 @pytest.fixture
 def world() -> World:

@@ -39,6 +39,8 @@ from tests.harness.manager.localstore import (
 )
 from tests.harness.waiting import soon
 
+pytestmark = pytest.mark.virtual_time
+
 S = api.TaskState
 N = api.NodeStatus
 DAY = 24 * 3600.0

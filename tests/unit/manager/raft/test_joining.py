@@ -23,6 +23,8 @@ from swarmd.manager.raft.transport.membershipservice import CANNOT_DIAL_BACK, UN
 from swarmd.transport.rpc.peer import Disconnected, RpcClient
 from tests.harness.virtual import run_virtual
 
+pytestmark = pytest.mark.virtual_time
+
 QUORUM = "raft: member cannot be removed, because removing it may result in loss of quorum"
 
 

@@ -30,6 +30,8 @@ from tests.harness.raft.raftnodes import Group, One
 from tests.harness.virtual import run_virtual
 from tests.harness.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 OLD, NEW, NEWER = "10.0.0.1:2377", "10.9.9.9:2377", "10.9.9.8:2377"
 UNREACHABLE = SwarmError(f"{CANNOT_DIAL_BACK}: rpc error: code = Unavailable desc = x")
 

@@ -30,6 +30,8 @@ from tests.harness.raft.group import Group
 from tests.harness.virtual import run_virtual
 from tests.wire.rpc_kit import dummy_services
 
+pytestmark = pytest.mark.virtual_time
+
 
 class FakeClient:
     """A connection that answers one call."""

@@ -16,6 +16,8 @@ from swarmd.manager.raft.node.errors import LogBehind
 from tests.harness.raft.raftnodes import Group, One
 from tests.harness.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 
 @pytest.fixture
 async def group(tmp_path: Path) -> AsyncIterator[Group]:

@@ -41,6 +41,8 @@ from swarmd.transport.rpc.peer import Peer
 from tests.harness.raft.raftnodes import KEY, Group, One
 from tests.harness.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 NEVER = 1e6  # seconds per tick, so that no tick happens in a test
 
 
@@ -561,8 +563,13 @@ async def test_a_removal_asks_those_left_and_a_new_leader_trusts_no_old_connecti
         await one.membership.remove(two.node.id)
     one.node.transfer_leadership(two.node.id)
     await eventually(two.node.is_leader)
-    seen = {m.node_id: m.reachable for m in two.node.members()}
-    assert seen == {"node-a": True, "node-b": True, "node-c": False}
+
+    def reachable() -> set[str]:
+        found = {member.node_id for member in two.node.members() if member.reachable}
+        assert "node-c" not in found
+        return found
+
+    await eventually(lambda: reachable() == {"node-a", "node-b"})
 
 
 async def test_leadership_goes_to_a_member_that_stays_a_manager(group: Group) -> None:

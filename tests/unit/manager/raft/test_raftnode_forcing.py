@@ -27,6 +27,8 @@ from tests.harness.raft.raftnodes import KEY, Group, One, Quick
 from tests.harness.waiting import eventually
 from tests.unit.manager.raft.test_raftnode_driver import create
 
+pytestmark = pytest.mark.virtual_time
+
 OWN = raft_member(1, "node-a", "10.0.0.1:2377")
 NEW = 77  # the raft id of the single member
 ADDR = "10.9.9.9:2377"

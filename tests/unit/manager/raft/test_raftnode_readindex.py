@@ -21,6 +21,8 @@ from tests.harness.raft.pauses import Paused, run_paused
 from tests.harness.raft.raftnodes import Group, One
 from tests.harness.waiting import eventually
 
+pytestmark = pytest.mark.virtual_time
+
 TICK = 0.2  # seconds
 
 

@@ -20,6 +20,8 @@ from swarmd.manager.raft.transport.membershipservice import completed
 from swarmd.transport.rpc.peer import Peer
 from tests.harness.virtual import run_virtual
 
+pytestmark = pytest.mark.virtual_time
+
 PEER = Peer(node_id="joiner", roles=("swarm-manager",), remote_addr="10.0.0.9:40000")
 SENDER = Peer(node_id="node2", roles=("swarm-manager",), remote_addr="10.0.0.2:40000")
 

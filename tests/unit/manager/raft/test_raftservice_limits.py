@@ -22,6 +22,8 @@ from tests.unit.manager.raft.test_raftservice import (
     state,
 )
 
+pytestmark = pytest.mark.virtual_time
+
 
 class Pieces:
     """Sends a snapshot in pieces of 1,000 bytes, and counts those that were read."""

@@ -17,7 +17,7 @@ from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.manager.raft.wal import DiskFailed
 from swarmd.manager.raft.wal.disk import WAL_DIR, LoadedState, RaftDisk
 from swarmd.manager.raft.wal.files import Files
-from tests.harness.lab.lan import missing
+from tests.harness.lab.engines import require_netns
 
 KEY = b"k" * 32
 MEMBER = api.RaftMember(raft_id=7, node_id="n", addr="127.0.0.1:1")
@@ -257,8 +257,7 @@ def test_a_snapshot_that_cannot_be_written_leaves_the_older_state(tmp_path: Path
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Callable[[int], Path]]:
     """Return a function that mounts a file system of a given size."""
-    if reason := missing():
-        pytest.skip(reason)
+    require_netns()
     mounted: list[Path] = []
 
     def mount(size: int) -> Path:

@@ -28,6 +28,8 @@ from swarmd.transport.rpc.streams import ActiveCalls, as_generator
 from tests.harness.virtual import run_virtual
 from tests.wire.rpc_kit import Seen, call, dummy_services
 
+pytestmark = pytest.mark.virtual_time
+
 LOCAL = Peer("m1", "c", ("swarm-manager",), "192.0.2.1:2377", local=True)
 
 
