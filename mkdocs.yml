@@ -64,6 +64,7 @@ nav:
       - docs/reference/task-containers.md
       - docs/reference/recovery.md
       - docs/reference/manager-addresses.md
+      - docs/reference/dataplane.md
       - docs/reference/users.md
       - docs/reference/roles.md
       - docs/reference/audit.md
@@ -94,3 +95,4 @@ nav:
   - Contribute:
       - CONTRIBUTING.md
       - docs/changing.md
+      - tests/README.md

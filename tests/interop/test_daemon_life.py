@@ -85,9 +85,9 @@ def test_command_line_beats_environment_beats_file(place: Path) -> None:
 def test_text_log_lines_carry_time_level_and_logger(place: Path) -> None:
     with Daemon(place / "m") as daemon:
         wait_until("it says that it is ready", lambda: "is ready on unix://" in daemon.log)
-    stamp, level, room, *_ = daemon.log.splitlines()[-1].split()
+    stamp, level, logger, *_ = daemon.log.splitlines()[-1].split()
     assert stamp.startswith("20") and "T" in stamp
-    assert (level, room) == ("info", "swarmd:")
+    assert (level, logger) == ("info", "swarmd:")
 
 
 @pytest.mark.parametrize(

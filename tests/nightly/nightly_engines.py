@@ -19,8 +19,8 @@ from tests.interop.test_gossip_stock import (
     reaches,
     workers,  # noqa: F401
 )
-from tests.interop.test_issue_root_rotation import join as join_by_docker
-from tests.interop.test_issue_root_rotation import roots_on_disk, trusted, wait_ready
+from tests.interop.test_root_rotation import join as join_by_docker
+from tests.interop.test_root_rotation import roots_on_disk, trusted, wait_ready
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

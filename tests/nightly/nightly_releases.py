@@ -149,7 +149,7 @@ def test_a_new_image_and_password_are_taken_back_together(lab: Lab, tmp_path: Pa
     shop.check("old")
     assert "swarmctl stack rollback shop 1" in shop.run(shop.deploy("bad", "new"), 1)
     lab.wait_running("shop_web")
-    assert "rows" not in lab.inside("w", "shop_web", QUERY).stdout, "the fault of the issue"
+    assert "rows" not in lab.inside("w", "shop_web", QUERY).stdout, "the release is half applied"
     runs = {task["ID"] for task in lab.tasks("shop_migrate")}
     shop.run(["rollback", "shop"])
     shop.check("old")
