@@ -1,5 +1,8 @@
 # Every target runs in the project's own virtual environment; `make setup` makes it.
-PYTHON ?= python3
+# The system's Python comes first if it is suitable. The package uses it, and distributions build it
+# with optimisations that pyenv leaves out.
+IS_SUITABLE := -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
+PYTHON ?= $(shell /usr/bin/python3 $(IS_SUITABLE) && echo /usr/bin/python3 || echo python3)
 VENV   ?= .venv
 BIN    := $(VENV)/bin
 PROTOS := $(sort $(wildcard proto/swarmd/api/pb/*.proto))
@@ -79,17 +82,19 @@ check: setup docs ## Format, lint, types, import contracts, wire facts, generate
 	$(BIN)/python tests/wire/facts/check_wire.py proto --strict
 	$(BIN)/pytest -q -n auto tests/tidy
 
-# One more than there are processors, since tests with real engines mostly wait.
-WORKERS ?= $(shell expr $$(nproc) + 1)
+# More than there are processors, since tests with real engines mostly wait.
+WORKERS ?= $(shell expr $$(nproc) + 2)
+# A module stays with one worker, so a shared swarm starts once. tests/conftest.py sets the order.
+PARALLEL = -n $(WORKERS) --dist loadfile --no-loadscope-reorder $(if $(SHUFFLE),--shuffle $(SHUFFLE))
 
 # `make check` runs tests/tidy, so the two stages leave that folder out.
 test: SELECTION := -m 'not extended' --ignore tests/tidy
 test-extended: SELECTION := -m extended
 test test-extended test-all: setup
 	$(BIN)/python -m compileall -q swarmd swarmctl
-	$(BIN)/pytest -q -n $(WORKERS) --dist worksteal $(SELECTION)
+	$(BIN)/pytest -q $(PARALLEL) $(SELECTION)
 
-test: ## Every feature once, in about 10 minutes; tests with engines skip without root or dockerd
+test: ## Every feature once; says what it skips for lack of root or programs. SHUFFLE=SEED draws the order
 test-extended: ## The slow tests that `make test` leaves out
 test-all: ## Every test but the nightly ones, in about half an hour
 
@@ -109,7 +114,7 @@ SYSTEM_TESTS := tests/interop/test_tour.py tests/wire tests/interop/test_daemon_
 
 test-debian: ## The TLS and wire tests and the tour, with the programs of Debian 13 or of SUITE=sid (root)
 	scripts/debian.sh $(SUITE) python -m compileall -q swarmd swarmctl
-	SWARMD_REQUIRE_ENGINE=1 scripts/debian.sh $(SUITE) pytest -q -n $(WORKERS) --dist worksteal $(SYSTEM_TESTS)
+	SWARMD_REQUIRE_ENGINE=1 scripts/debian.sh $(SUITE) pytest -q $(PARALLEL) $(SYSTEM_TESTS)
 
 # An environment of its own for each, as an installation in the wild may have it.
 WITH ?= $(PYTHON)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from hashlib import sha256
 from pathlib import Path
@@ -27,6 +28,7 @@ settings.register_profile("gate", deadline=None, derandomize=True)
 settings.register_profile("nightly", deadline=None, print_blob=True)
 settings.load_profile("gate")
 
+LAB_FOLDERS = {Path(__file__).with_name(name) for name in ("browser", "engine", "interop")}
 SLOW_FOLDERS = ("browser/", "engine/", "interop/", "sim/")
 # The modules and single tests of the slow folders that belong to the first stage.
 FIRST_STAGE = {
@@ -70,9 +72,25 @@ def shuffle(items: list[pytest.Item], seed: str) -> None:
     items.sort(key=lambda item: (rank(item.nodeid.partition("::")[0]), rank(item.nodeid)))
 
 
-@pytest.hookimpl(tryfirst=True)  # before `-m` selects, and before pytest groups by fixtures
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark the slow tests that do not belong to the first stage as `extended`."""
+def interleave(items: list[pytest.Item]) -> None:
+    """Order the modules so that parallel workers keep the processors busy, and end together.
+
+    Modules with real daemons take long and mostly wait. They are spread among the first half of the
+    others, the largest first.
+    """
+    sizes = Counter(item.path for item in items)
+    labs = [path for path, _ in sizes.most_common() if path.parent in LAB_FOLDERS]
+    others = [path for path in sizes if path not in labs]
+    ranks = {path: index / len(others) for index, path in enumerate(others)}
+    ranks |= {path: index / len(labs) / 2 for index, path in enumerate(labs)}
+    items.sort(key=lambda item: (ranks[item.path], item.path))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Iterator[None]:
+    """Order the tests, and mark the slow ones outside the first stage as `extended`."""
     if seed := config.getoption("shuffle"):
         shuffle(items, seed)
     for item in items:
@@ -80,6 +98,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         module = test.partition("::")[0]
         if module.startswith(SLOW_FOLDERS) and not FIRST_STAGE & {module, test}:
             item.add_marker(pytest.mark.extended)
+    yield  # `-m` selects by markers, and pytest groups the tests by their fixtures' parameters
+    if not seed and hasattr(config, "workerinput"):
+        interleave(items)
 
 
 @pytest.hookimpl(wrapper=True)
