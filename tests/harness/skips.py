@@ -1,16 +1,21 @@
-"""The report at the end of a test run: what was skipped, and what this machine lacks for it."""
+"""Skipping tests for what this machine lacks, and the report of that at the end of a run."""
 
 from __future__ import annotations
 
 import os
+import shutil
 from collections import Counter
 from collections.abc import Iterable, Iterator
+
+import pytest
 
 from swarmctl.stack import compose
 from swarmd.base.programs import find_program
 
 # Debian's packages, each with programs of which one is enough.
 PACKAGES = {
+    "acl": ["getfacl"],
+    "attr": ["getfattr"],
     "busybox-static": ["busybox"],
     "chromium-headless-shell": ["chromium-headless-shell", "chromium"],
     "conntrack": ["conntrack"],
@@ -21,8 +26,26 @@ PACKAGES = {
     "nftables": ["nft"],
     "openssl": ["openssl"],
     "procps": ["sysctl"],
+    "rsync": ["rsync"],
     "tmux": ["tmux"],
 }
+
+
+def gate(reason: str | None) -> None:
+    """Skip the calling test with this reason; fail it if SWARMD_REQUIRE_ENGINE=1.
+
+    If `reason` is None, do nothing: the test can run.
+    """
+    if reason is None:
+        return
+    if os.environ.get("SWARMD_REQUIRE_ENGINE") == "1":
+        pytest.fail(f"SWARMD_REQUIRE_ENGINE=1 but {reason}")
+    pytest.skip(reason)
+
+
+def require_programs(*names: str) -> None:
+    """Skip the calling test if a program is missing; fail it if SWARMD_REQUIRE_ENGINE=1."""
+    gate(next((f"{name} is not installed" for name in names if not shutil.which(name)), None))
 
 
 def report(reasons: Iterable[str]) -> Iterator[str]:

@@ -13,9 +13,10 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from tests.harness.lab.engines import require_engine, require_programs, wait_until
+from tests.harness.lab.engines import require_engine, wait_until
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.process import ROOT
+from tests.harness.skips import require_programs
 
 RULES = ROOT / "docs/guide/monitoring/alerts.yml"
 RULE_TESTS = ROOT / "tests/fixtures/monitoring/alerts_test.yml"

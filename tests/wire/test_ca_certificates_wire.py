@@ -20,7 +20,7 @@ from swarmd.cluster.ca.certificates import KeyPair, RootCA, identity, new_key_an
 from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.root import cross_sign, load_root, new_root
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from tests.harness.lab.engines import require_programs
+from tests.harness.skips import require_programs
 
 REST = Path(__file__).parents[1] / "fixtures" / "rest"
 NOW = 1_792_600_578.5  # not a full minute, and in its second half

@@ -19,7 +19,7 @@ from swarmd.transport.connections.clientchain import CERTIFICATES_MAX, PARTS_MAX
 from swarmd.transport.connections.tls import load_pair, new_context
 from swarmd.transport.connections.tlsconnection import TlsConnection
 from swarmd.transport.http.tls import secured
-from tests.harness.lab.engines import require_programs
+from tests.harness.skips import require_programs
 from tests.wire.rpc_kit import Root, serving
 
 WAYS = pytest.mark.parametrize(

@@ -164,4 +164,5 @@ def node_of(walk: Walk, name: str) -> str:
 
 def stock_clis() -> list[str]:
     """Return the docker clients to test: the first on the path, and Debian's if it differs."""
-    return ["docker"] + ([OLD_CLI] if shutil.which("docker") != OLD_CLI else [])
+    differs = shutil.which(OLD_CLI) not in (None, shutil.which("docker"))
+    return ["docker", OLD_CLI] if differs else ["docker"]

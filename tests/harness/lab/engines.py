@@ -13,17 +13,15 @@ import contextlib
 import functools
 import io
 import os
-import shutil
 import signal
 import subprocess
 import tarfile
 from collections.abc import Sequence
 from pathlib import Path
 
-import pytest
-
 from tests.harness.lab.lan import Host, Lan, missing, wait_until
 from tests.harness.lab.process import DaemonProcess
+from tests.harness.skips import gate, require_programs
 
 __all__ = [
     "Engine",
@@ -34,22 +32,9 @@ __all__ = [
     "import_busybox",
     "require_engine",
     "require_netns",
-    "require_programs",
     "wait_until",
 ]
 BUSYBOX = Path("/usr/bin/busybox")
-
-
-def gate(reason: str | None) -> None:
-    """Skip the calling test with this reason; fail it if SWARMD_REQUIRE_ENGINE=1.
-
-    If `reason` is None, do nothing: the test can run.
-    """
-    if reason is None:
-        return
-    if os.environ.get("SWARMD_REQUIRE_ENGINE") == "1":
-        pytest.fail(f"SWARMD_REQUIRE_ENGINE=1 but {reason}")
-    pytest.skip(reason)
 
 
 def require_netns() -> None:
@@ -68,11 +53,6 @@ def require_engine(*tools: str) -> None:
     require_netns()
     require_programs("dockerd", "docker", "containerd", "iptables", *tools)
     gate(None if _has_static_busybox() else "the tests' images need the package busybox-static")
-
-
-def require_programs(*names: str) -> None:
-    """Skip the calling test if a program is missing; fail it if SWARMD_REQUIRE_ENGINE=1."""
-    gate(next((f"{name} is not installed" for name in names if not shutil.which(name)), None))
 
 
 @functools.cache

@@ -21,6 +21,7 @@ from typing import Any, Self
 
 from tests.harness.lab.lan import Host, wait_until
 from tests.harness.lab.rest import responds
+from tests.harness.skips import require_programs
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -204,7 +205,11 @@ class DaemonProcess(abc.ABC):
         cli: str | None = None,
         stdin: str = "",
     ) -> subprocess.CompletedProcess[str]:
-        """Run a docker command against this daemon, with the program `cli` if given."""
+        """Run a docker command against this daemon, with the program `cli` if given.
+
+        Skips the test if that program is not installed.
+        """
+        require_programs(cli or self._cli)
         command = [cli or self._cli, "-H", f"unix://{self.socket}", *args]
         return self.run(command, check, timeout, stdin)
 

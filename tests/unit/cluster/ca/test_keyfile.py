@@ -21,7 +21,7 @@ from swarmd.cluster.ca import keyfile, keys, pem
 from swarmd.cluster.ca.errors import CAError, InvalidKEK, InvalidPEM
 from swarmd.cluster.ca.keyfile import KEK, KeyFile
 from tests.harness.ca.ca_kit import strip_headers
-from tests.harness.lab.engines import require_programs
+from tests.harness.skips import require_programs
 
 ENTROPY = SeededEntropy(1)
 KEY = keys.new_key()
