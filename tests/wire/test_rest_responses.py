@@ -11,7 +11,7 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.transport.http import server as http_server
-from swarmd.transport.http.hijack import Handler
+from swarmd.transport.http.hijack import HALF_CLOSED_SECONDS, Handler
 from swarmd.transport.http.server import RawServer
 from tests.wire.rest_kit import FakeBackend, Rest, serving
 
@@ -108,3 +108,23 @@ async def test_a_client_that_reads_nothing_is_disconnected(
     finally:
         listener.close()
         await server.shut_down()
+
+
+@pytest.mark.virtual_time
+async def test_a_client_that_leaves_within_a_refused_body_does_not_delay_a_stop(
+    tmp_path: Path,
+) -> None:
+    async def refuse(request: web.BaseRequest) -> web.StreamResponse:
+        return web.Response(status=403)
+
+    loop, server, path = asyncio.get_running_loop(), RawServer(refuse), str(tmp_path / "s")
+    listener = await loop.create_unix_server(server, path)
+    reader, writer = await asyncio.open_unix_connection(path)
+    writer.write(b"POST / HTTP/1.1\r\nHost: d\r\nContent-Length: 9\r\n\r\n")
+    assert b"403" in await reader.readuntil(b"\r\n\r\n")
+    await asyncio.sleep(HALF_CLOSED_SECONDS)
+    loop.call_later(0.1, writer.close)
+    listener.close()
+    begun = loop.time()
+    await server.shut_down()
+    assert loop.time() - begun <= http_server.SHUTDOWN_SECONDS

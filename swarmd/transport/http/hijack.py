@@ -182,6 +182,8 @@ class Handler(web.RequestHandler):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """End the raw stream and run the callbacks of `when_lost` (called by the event loop)."""
+        if self.request is None and self._body is not None and not self._body.is_eof():
+            self.cancel()  # aiohttp would wait 10 s for the rest of the body, and so would a stop
         super().connection_lost(exc)
         if self.raw is not None:
             self.raw.feed_eof()
