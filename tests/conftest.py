@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from hashlib import sha256
@@ -19,6 +20,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
+from swarmd.base.ratelimit import LogThrottle
 from tests.harness import skips
 from tests.harness.lab.daemons import daemon_place
 from tests.harness.lab.engines import Lan, require_engine
@@ -128,6 +130,16 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("skipped tests")
         for line in skips.report(test.longrepr[2].removeprefix("Skipped: ") for test in skipped):
             terminalreporter.line(line)
+
+
+@pytest.fixture(autouse=True)
+def reset_log_throttles() -> None:
+    """Keep the log lines of earlier tests from suppressing those of this one."""
+    for logger in list(logging.root.manager.loggerDict.values()):
+        if isinstance(logger, logging.Logger) and logger.filters:
+            logger.filters = [
+                type(f)() if isinstance(f, LogThrottle) else f for f in logger.filters
+            ]
 
 
 @pytest.fixture
