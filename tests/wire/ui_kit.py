@@ -13,6 +13,7 @@ from typing import Any
 from aiohttp import web
 
 from swarmd.transport.http.client import TcpClient, UnixClient
+from swarmd.transport.http.hijack import when_lost
 from swarmd.transport.http.server import RawServer
 from swarmd.transport.http.unixsocket import listen_unix
 from swarmd.ui.app import UIInfo
@@ -47,8 +48,11 @@ class RecordingDaemon:
     async def _stream(self, request: web.BaseRequest) -> web.StreamResponse:
         response = web.StreamResponse()
         await response.prepare(request)
-        while line := await self.events.get():
-            await response.write(line)
+        task = asyncio.current_task()
+        assert task is not None
+        with when_lost(request, task.cancel):
+            while line := await self.events.get():
+                await response.write(line)
         return response
 
 
