@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import os
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from hashlib import sha256
@@ -24,11 +25,14 @@ from swarmd.base.ratelimit import LogThrottle
 from tests.harness import skips
 from tests.harness.lab.daemons import daemon_place
 from tests.harness.lab.engines import Lan, require_engine
+from tests.harness.lab.process import DaemonProcess
 from tests.harness.virtual import SteadyLoop, VirtualLoop
 
 settings.register_profile("gate", deadline=None, derandomize=True)
 settings.register_profile("nightly", deadline=None, print_blob=True)
 settings.load_profile("gate")
+# A daemon spends a tenth of its start on parsing the public CAs, which no test can reach.
+DaemonProcess.common_variables["SSL_CERT_FILE"] = os.devnull
 
 LAB_FOLDERS = {Path(__file__).with_name(name) for name in ("browser", "engine", "interop")}
 SLOW_FOLDERS = ("browser/", "engine/", "interop/", "sim/")

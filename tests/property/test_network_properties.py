@@ -81,8 +81,11 @@ def foreign_records(network: Network) -> st.SearchStrategy[NetworkRecords]:
     return st.builds(NetworkRecords, tuples(peers, 5), tuples(endpoints, 5))
 
 
-attachments = st.sampled_from(NETWORKS).flatmap(
-    lambda n: st.builds(Attachment, st.just(n), inside(n, 3), virtual_ip=st.none() | inside(n))
+# Built once, because Hypothesis takes longer to check a new strategy than to draw from it.
+FOREIGN_RECORDS = {network.id: foreign_records(network) for network in NETWORKS}
+attachments = st.one_of(
+    st.builds(Attachment, st.just(n), inside(n, 3), virtual_ip=st.none() | inside(n))
+    for n in NETWORKS
 )
 tasks = st.builds(
     TaskConfig,
@@ -102,7 +105,7 @@ def states(draw: st.DrawFn) -> KernelState:
     own_tasks = draw(tuples(tasks, 3))
     own, records = own_records(NODE, own_tasks), {}
     for network in NETWORKS:
-        theirs, ours = draw(foreign_records(network)), own[network.id]
+        theirs, ours = draw(FOREIGN_RECORDS[network.id]), own[network.id]
         records[network.id] = NetworkRecords(
             theirs.peers + ours.peers, theirs.endpoints + ours.endpoints
         )

@@ -32,6 +32,8 @@ class DaemonProcess(abc.ABC):
     socket_name = "run/swarmd.sock"
     poll_seconds = 0.02
     """Seconds between two checks whether the API answers."""
+    common_variables: dict[str, str] = {}
+    """Further environment variables of all daemons and clients. Benchmarks set none."""
 
     def __init__(
         self, name: str, host: Host | None = None, root: Path | None = None, cli: str = "docker"
@@ -123,7 +125,7 @@ class DaemonProcess(abc.ABC):
 
         Nothing is inherited from the test run.
         """
-        return {
+        return self.common_variables | {
             "PATH": os.environ.get("PATH", "/usr/sbin:/usr/bin:/sbin:/bin"),
             "HOME": str(self.root),
             "PYTHONPATH": str(ROOT),
