@@ -42,7 +42,7 @@ FIRST_STAGE = {
     "interop/test_audit.py::test_every_manager_tells_the_same_after_the_leader_died",
     "interop/test_backup_schedule.py",
     "interop/test_classic_walk.py",
-    "interop/test_daemon_autolock.py",
+    "interop/test_daemon_autolock.py::test_autolock_turned_on_rotated_and_off",
     "interop/test_daemon_takeover.py::test_a_stock_swarm_moves_to_swarmd_and_back",
     "interop/test_mixed_rotation.py::test_three_under_our_leader",
     "interop/test_monitoring.py",

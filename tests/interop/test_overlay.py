@@ -209,6 +209,7 @@ def test_a_subnet_of_the_engine_rejects_the_task_with_the_reason(lab: Lab) -> No
     lab.manager.docker("service", "rm", "clash")
 
 
+@pytest.mark.extended
 def test_a_worker_cannot_invent_names_or_ports_and_is_shut_out_by_its_removal(lab: Lab) -> None:
     intruder = Intruder(lab, "x")
     address = intruder.pose_as("web", "back", "example.com", 5000)
@@ -243,6 +244,7 @@ def test_the_service_outlives_swarmd_and_is_started_again(lab: Lab) -> None:
     assert {task["ID"] for task in lab.wait_running("web", 3)} == tasks
 
 
+@pytest.mark.extended
 def test_a_node_says_what_to_install_and_removes_all_when_it_leaves(lab: Lab) -> None:
     host, program = lab.lan.host("last"), str(shutil.which("conntrack"))
     host.run(["mount", "--bind", "/dev/null", program])

@@ -77,6 +77,7 @@ def on_uvloop(work: Coroutine[Any, Any, int]) -> int:
 
 
 @pytest.mark.timeout(900)  # it needs much processor time, of which a busy machine gives little
+@pytest.mark.extended
 def test_a_thousand_nodes_of_one_address_come_back_at_once() -> None:
     """This happens after a restart of their manager, or of the NAT in front of them."""
     root = Root()

@@ -113,6 +113,7 @@ def server() -> Iterator[Server]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.extended
 def test_nothing_acknowledged_is_lost_over_many_kills(
     server: Server, tmp_path: Path, seed: int
 ) -> None:
