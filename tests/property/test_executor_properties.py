@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import copy
 import tempfile
 from pathlib import Path
@@ -12,6 +11,7 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.worker.executor import remove_abandoned
+from tests.harness.virtual import run_virtual
 from tests.harness.waiting import eventually
 from tests.unit.worker.executor.test_worker_engine import S, a_place, a_task
 
@@ -86,5 +86,5 @@ def test_no_input_ends_the_worker_or_changes_what_is_not_its_own(
     task: api.Task, template: bytes, foreign: list[dict[str, str]]
 ) -> None:
     with tempfile.TemporaryDirectory() as root:
-        asyncio.run(run_and_leave(Path(root), copy.deepcopy(task), template, foreign))
+        run_virtual(run_and_leave(Path(root), copy.deepcopy(task), template, foreign))
         assert not list(Path(root).glob("records/*"))

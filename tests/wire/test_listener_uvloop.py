@@ -46,8 +46,12 @@ async def everything() -> None:
         seen, {"Dispatcher/Session": served.session, "CA/GetRootCACertificate": certificate}
     )
     current = [root.issue("m1", "swarm-manager")]
-    limits = Limits(handshake_seconds=1.0)
-    async with serving(services, lambda: current[0], limits=limits) as server:
+    # A server of its own, since good handshakes could miss this limit on a busy machine.
+    async with serving(services, current[0], limits=Limits(handshake_seconds=0.1)) as server:
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+        assert await asyncio.wait_for(reader.read(), 5) == b"", "silent clients are cut off"
+        writer.close()
+    async with serving(services, lambda: current[0]) as server:
         async with dialled(server, Credentials(None)) as nobody:
             with pytest.raises(ResourceExhausted):
                 await call(nobody, "CA/GetRootCACertificate")
@@ -66,9 +70,6 @@ async def everything() -> None:
         with pytest.raises(Unavailable):
             async with dialled(server, foreign.issue(roots=root.pem)) as outsider:
                 await outsider.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-        reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
-        assert await asyncio.wait_for(reader.read(), 5) == b"", "silent clients are cut off"
-        writer.close()
         renewed = new.issue("m1", "swarm-manager", chain=root.cross(new), roots=root.pem)
         current[0] = renewed
         async with dialled(server, root.issue("w2")) as client:
