@@ -393,7 +393,7 @@ PLANTED = {
         1,
     ),
     "uses of a token are not counted": Planted(
-        "R5", "cluster.admission.Grant.spent", lambda self: self, "join_all check", 1
+        "R5", "cluster.jointokens.Grant.spent", lambda self: self, "join_all check", 1
     ),
     "a missing heartbeat is not written down": Planted(
         "S1", "manager.dispatcher.leaderstate.LeaderState._flush_marks", no_marks, "kill settle", 1
