@@ -390,6 +390,10 @@ class LeaderState:
             raise
 
     async def _flush_marks(self) -> None:
+        if self._marks:
+            # To a leader that is cut off, all nodes are silent. Its entry would be committed after
+            # the outage, and end sound tasks. A change that writes nothing waits for a quorum.
+            await self._committer.update(lambda tx: None)
         batched = list(writes.node_batches(self._store.view(), list(self._marks)))
         written = {node_id for batch in batched for node_id in batch}
         self._marks = {id: mark for id, mark in self._marks.items() if id in written}

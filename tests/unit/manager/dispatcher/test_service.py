@@ -25,7 +25,7 @@ from swarmd.base.errors import (
 )
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.nodes import STOPPING_LABEL
-from swarmd.cluster.store import Batch, Store, edit
+from swarmd.cluster.store import Batch, Store, Transaction, edit
 from swarmd.manager.batches import BATCH_OBJECTS_MAX
 from swarmd.manager.dispatcher import Dispatcher, dispatcher, hub, writes
 from swarmd.manager.dispatcher import leaderstate as leader_state
@@ -591,6 +591,22 @@ async def test_the_period_of_the_spec_is_followed_live(world: World) -> None:
         assert world.node("a").status.state == N.READY
         world.edit(api.Cluster, "c", lambda c: c.spec.dispatcher.ClearField("heartbeat_period"))
         assert 4.5 <= await world.heartbeat("a", message.session_id) <= 5.5
+        await stream.aclose()
+
+
+async def test_a_leader_that_is_cut_off_leaves_no_verdict_in_its_log(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def without_quorum(change: Callable[[Transaction], None]) -> None:
+        world.committer.write(change)  # such an entry is committed after the outage
+        raise Aborted("node lost leader status")
+
+    async with world.leading():
+        stream, _ = await world.register()
+        monkeypatch.setattr(world.committer, "update", without_quorum)
+        with pytest.raises(Aborted):
+            await world.pass_seconds(17)
+        assert world.node("a").status.state == N.READY
         await stream.aclose()
 
 
