@@ -254,7 +254,7 @@ class GossipCluster:
         if not member.is_live:
             self.networkdb.drop_node(member.name)
             if member.state == State.DEAD:
-                self._reconnector.add(now, member.address)
+                self._reconnector.add(now, member.address, limits.LOST_PAUSE_GROWTH)
             return False
         if member.address == own.address:
             # An earlier name of this node. Its entries need not wait for the probes to fail.

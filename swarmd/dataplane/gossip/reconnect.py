@@ -18,6 +18,7 @@ class _Target(Struct):
     try_at: float
     pause_max: float = limits.REJOIN_MAX_SECONDS
     until: float = float("inf")  # when the address is dropped
+    growth: float = 2.0  # of the pause
     pause: float = limits.REJOIN_FIRST_SECONDS
 
 
@@ -38,14 +39,17 @@ class Reconnector:
         self._managers = {address: known.get(address) or _Target(now) for address in addresses}
         self._check_at = max(self._check_at, now)
 
-    def add(self, now: float, address: Address) -> None:
+    def add(self, now: float, address: Address, growth: float = 2.0) -> None:
         """Add the address of a lost node, to contact it again.
 
-        It has failed, or it was in the cluster before our restart.
+        It has failed, or it was in the cluster before our restart. Each pause is `growth` times the
+        one before.
         """
         if len(self._nodes) >= limits.LOST_MAX:
             del self._nodes[next(iter(self._nodes))]
-        self._nodes[address] = _Target(now, limits.LOST_PAUSE_SECONDS, now + limits.LOST_SECONDS)
+        self._nodes[address] = _Target(
+            now, limits.LOST_PAUSE_SECONDS, now + limits.LOST_SECONDS, growth
+        )
         self._check_at = max(self._check_at, now)
 
     def forget(self, address: Address) -> bool:
@@ -59,7 +63,7 @@ class Reconnector:
     def due(self, now: float, present: Set[Address]) -> list[Address]:
         """Return the addresses to contact now; `present` are those of the cluster's members.
 
-        The pause before each further attempt doubles. Only a few lost nodes are returned at a time,
+        The pause before each further attempt grows. Only a few lost nodes are returned at a time,
         because one that answers tells of all others.
         """
         self._check_at = now + limits.REJOIN_FIRST_SECONDS
@@ -71,9 +75,9 @@ class Reconnector:
         for address in present & self._managers.keys():
             self._managers[address] = _Target(now + limits.REJOIN_FIRST_SECONDS)
         late = [item for item in self._nodes.items() if now >= item[1].try_at]
-        late = late[: limits.REJOIN_NODES]
+        late = sorted(late, key=lambda item: item[1].try_at)[: limits.REJOIN_NODES]
         late += [item for item in self._managers.items() if now >= item[1].try_at]
         for _, target in late:
             target.try_at = now + target.pause
-            target.pause = min(2 * target.pause, target.pause_max)
+            target.pause = min(target.growth * target.pause, target.pause_max)
         return list(dict.fromkeys(address for address, _ in late))

@@ -243,6 +243,14 @@ def test_an_absent_manager_is_tried_more_and_more_rarely() -> None:
     assert max(pauses) <= limits.REJOIN_MAX_SECONDS
 
 
+def test_a_failed_member_is_tried_every_few_seconds_in_its_first_minute() -> None:
+    cluster = GossipCluster(OWN, HERE, SeededEntropy(1), 0.0)
+    cluster.receive_packet(0.0, Alive(1, "c", C), C)
+    cluster.receive_packet(0.0, Dead(1, "c", "a"), A)
+    tried = [now for now, to, _ in run(cluster, 0.0, 60.0) if to == C]
+    assert max(after - before for before, after in pairwise([*tried, 60.0])) <= 4
+
+
 def test_after_a_restart_a_few_former_members_are_asked_at_a_time() -> None:
     cluster = GossipCluster(OWN, HERE, SeededEntropy(1), 0.0)
     cluster.reconnect(0.0, [Address("10.3.0.1", port) for port in range(100)])
