@@ -15,22 +15,14 @@ from swarmd.base.aio import Tasks, first_of, until
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.dataplane import trust
+from swarmd.dataplane.entries import NetworkReader, OwnEntries
 from swarmd.dataplane.gossip import Address, GossipCluster, GossipServer, KeyRing
 from swarmd.dataplane.gossip.cluster import SavedCluster, new_name
 from swarmd.dataplane.gossip.keys import SUBSYSTEM
 from swarmd.dataplane.gossip.memberlist import ClusterMember
-from swarmd.dataplane.gossip.tables import EntryKey, EntryValue
-from swarmd.dataplane.protocol import MemberStatus, Network, NodeConfig, TaskConfig
+from swarmd.dataplane.protocol import MemberStatus, NodeConfig, TaskConfig
 from swarmd.dataplane.records import (
-    ENDPOINT_TABLE,
-    PEER_TABLE,
-    EndpointRecord,
     NetworkRecords,
-    PeerRecord,
-    encode_endpoint,
-    encode_peer,
-    own_records,
-    parse_record,
 )
 
 log = logging.getLogger(__name__)
@@ -40,9 +32,6 @@ RETRY_SECONDS = 1.0
 SAVE_DELAY_SECONDS = 0.5
 SAVE_INTERVAL_SECONDS = 30.0
 _SYNC_POLL_SECONDS = 0.005
-
-_Entries = dict[str, dict[EntryKey, EntryValue]]  # by network id
-_Parsed = dict[tuple[EntryKey, int], PeerRecord | EndpointRecord | None]  # by key and time
 
 
 class GossipMember:
@@ -62,13 +51,10 @@ class GossipMember:
         self._has_left = False
         self._reconfigured = asyncio.Event()
         self._unsaved = asyncio.Event()
-        self._own: dict[str, tuple[TaskConfig, _Entries]] = {}  # by task id
-        self._own_for: tuple[object, ...] = ()  # what else those entries depend on
-        self._stale: set[str] = set()  # networks whose `_verdicts` are out of date
-        self._parsed: dict[str, _Parsed] = {}
+        self._own = OwnEntries()
+        self._readers: dict[str, NetworkReader] = {}  # by the id of each joined network
         self._allocations: dict[str, trust.Allocation] = {}
-        self._allocated_for: tuple[object, ...] = ()
-        self._verdicts: dict[str, trust.Verdict] = {}
+        self._dropped: set[str] = set()
         self.keys = KeyRing(self._entropy)
         self.error = ""
         """Why the port is not open, and what to do; empty if it is."""
@@ -82,27 +68,15 @@ class GossipMember:
         """Publish the records of this node and its tasks, and withdraw all others."""
         if self._has_left:
             return
-        had_keys = bool(self.keys)
-        if node.gossip_keys:
-            self.keys.replace(
-                api.EncryptionKey(subsystem=SUBSYSTEM, key=key.key, lamport_time=key.lamport_time)
-                for key in node.gossip_keys
-            )
-        address = Address(str(node.advertise_address), node.gossip_port)
-        server, listen = self._server, str(node.listen_address)
-        if server is None or server.cluster.members.own.address != address:
-            if server is not None:
-                server.leave()
-            server = self._server = self._new_server(address)
-            self._save()
-            self._reconfigured.set()
-        if listen != self._listen or not had_keys:
-            self._listen = listen
-            self._reconfigured.set()
+        server = self._configure(node)
         cluster = server.cluster
-        cluster.networkdb.publish(_now(), self._entries(node, tasks, cluster.members.own.name))
+        cluster.networkdb.publish(_now(), self._own.encode(node, tasks, cluster.members.own.name))
+        self._readers = {
+            id: self._readers.get(id) or NetworkReader(cluster, id)
+            for id in cluster.networkdb.networks
+        }
+        self._allocations = trust.allocations(node)
         self._collect_changes()
-        self._follow_allocations(node)
         contacts = (*node.managers, *node.peers)
         server.expect_managers(Address(str(ip), node.gossip_port) for ip in contacts)
 
@@ -111,22 +85,24 @@ class GossipMember:
 
         An unchanged network keeps its object.
         """
-        cluster = self.cluster
-        if cluster is not None and self._stale:
-            joined = cluster.networkdb.networks
-            self._parsed = {id: self._parsed.get(id, {}) for id in joined}
-            self._verdicts = {
-                id: self._verify(cluster, id)
-                if id in self._stale or id not in self._verdicts
-                else self._verdicts[id]
-                for id in joined
-            }
-            self._stale.clear()
-        return {id: verdict.records for id, verdict in self._verdicts.items()}
+        return {id: self._verdict(id).records for id in self._readers}
 
     def ignored_names(self) -> list[str]:
         """Return the names of other nodes' plain containers that `records` has left out."""
-        return sorted({name for found in self._verdicts.values() for name in found.ignored_names})
+        return sorted({name for id in self._readers for name in self._verdict(id).ignored_names})
+
+    def take_dropped(self) -> set[tuple[str, str]]:
+        """Return whose records are missing although they were not withdrawn: (network id, name).
+
+        Those are the members that have failed or left since the last call, and those that the
+        managers do not list in a network.
+        """
+        dropped, self._dropped = self._dropped, set()
+        return {
+            (id, name)
+            for id in self._readers
+            for name in dropped | self._verdict(id).ignored_members
+        }
 
     async def wait_synced(self, network_ids: Iterable[str]) -> None:
         """Wait until the other nodes' records have arrived: at most 2 s from joining a network."""
@@ -145,8 +121,9 @@ class GossipMember:
         if cluster is None:
             return ()
         others = cluster.networkdb.peers(network_id) if network_id else cluster.members.others()
-        if (verdict := self._verdicts.get(network_id)) is not None:
-            others = [member for member in others if member.name not in verdict.ignored_members]
+        if network_id in self._readers:
+            ignored = self._verdict(network_id).ignored_members
+            others = [member for member in others if member.name not in ignored]
         found: list[ClusterMember] = [cluster.members.own, *others]
         return tuple(MemberStatus(member.name, member.address.ip) for member in found)
 
@@ -155,7 +132,7 @@ class GossipMember:
         server, self._server, self._has_left = self._server, None, True
         if server is not None:
             server.leave()
-        self._verdicts = {}
+        self._readers = {}
         self._state_file.unlink(missing_ok=True)
         self._reconfigured.set()
 
@@ -172,6 +149,36 @@ class GossipMember:
                         await self._serve(self._server)
         finally:
             self._save()
+
+    # The server
+
+    def _configure(self, node: NodeConfig) -> GossipServer:
+        """Return the server for the node's keys and addresses. `run` reopens the port if needed."""
+        before = self._server, self._listen, bool(self.keys)
+        if node.gossip_keys:
+            self.keys.replace(
+                api.EncryptionKey(subsystem=SUBSYSTEM, key=key.key, lamport_time=key.lamport_time)
+                for key in node.gossip_keys
+            )
+        self._listen = str(node.listen_address)
+        server, address = self._server, Address(str(node.advertise_address), node.gossip_port)
+        if server is None or server.cluster.members.own.address != address:
+            server = self._replace_server(address)
+        if (server, self._listen, bool(self.keys)) != before:
+            self._reconfigured.set()
+        return server
+
+    def _replace_server(self, address: Address) -> GossipServer:
+        if self._server is not None:
+            # The new server begins without the others' records, which nobody has withdrawn.
+            self._dropped.update(member.name for member in self._server.cluster.members)
+            self._server.leave()
+        cluster = self._restore(address) or GossipCluster(
+            new_name(self._entropy), address, self._entropy, _now()
+        )
+        self._server, self._readers = GossipServer(cluster, self.keys, self._on_activity), {}
+        self._save()
+        return self._server
 
     async def _serve(self, server: GossipServer) -> None:
         """Run `server` until the configuration changes, or it fails."""
@@ -203,58 +210,17 @@ class GossipMember:
 
     # Records
 
-    def _entries(self, node: NodeConfig, tasks: Iterable[TaskConfig], name: str) -> _Entries:
-        """Return all own entries. Only those of changed tasks are encoded again."""
-        if self._own_for != (name, node.data_path_address):
-            self._own, self._own_for = {}, (name, node.data_path_address)
-        entries = _encode(
-            own_records(node, (), name), [attachment.network for attachment in node.attachments]
-        )
-        bare = msgspec.structs.replace(node, attachments=())
-        known, self._own = self._own, {}
-        for task in tasks:
-            cached = known.get(task.id)
-            if cached is None or cached[0] != task:
-                networks = [attachment.network for attachment in task.attachments]
-                cached = task, _encode(own_records(bare, [task], name), networks)
-            self._own[task.id] = cached
-            for network, values in cached[1].items():
-                entries.setdefault(network, {}).update(values)
-        return entries
-
-    def _follow_allocations(self, node: NodeConfig) -> None:
-        told = node.attachments, node.networks, node.services, node.former_services
-        if told != self._allocated_for:
-            old, new = self._allocations, trust.allocations(node)
-            self._stale |= {id for id in old.keys() | new.keys() if old.get(id) != new.get(id)}
-            self._allocations, self._allocated_for = new, told
-
-    def _verify(self, cluster: GossipCluster, network: str) -> trust.Verdict:
-        records = self._read(cluster, network)
-        if network not in self._allocations:
-            return trust.Verdict(records)
-        members = {member.name: member.address.ip for member in cluster.members}
-        return trust.verify(records, self._allocations[network], cluster.members.own.name, members)
-
-    def _read(self, cluster: GossipCluster, network: str) -> NetworkRecords:
-        known, parsed = self._parsed[network], _Parsed()
-        for key, entry in cluster.networkdb.entries(network):
-            version = key, entry.time
-            parsed[version] = (
-                known[version]
-                if version in known
-                else parse_record(key.table, key.key, entry.owner, entry.value.data)
-            )
-        self._parsed[network] = parsed
-        return NetworkRecords(
-            tuple(record for record in parsed.values() if isinstance(record, PeerRecord)),
-            tuple(record for record in parsed.values() if isinstance(record, EndpointRecord)),
-        )
+    def _verdict(self, network_id: str) -> trust.Verdict:
+        return self._readers[network_id].verdict(self._allocations.get(network_id))
 
     def _collect_changes(self) -> bool:
-        changed = set[str]() if self.cluster is None else self.cluster.networkdb.take_changed()
+        if self.cluster is None:
+            return False
+        self._dropped |= self.cluster.networkdb.take_dropped()
+        changed = self.cluster.networkdb.take_changed()
+        for network_id in changed & self._readers.keys():
+            self._readers[network_id].note_change()
         if changed:
-            self._stale |= changed
             self._unsaved.set()
         return bool(changed)
 
@@ -263,13 +229,6 @@ class GossipMember:
             self._on_change()
 
     # Saved state
-
-    def _new_server(self, address: Address) -> GossipServer:
-        cluster = self._restore(address) or GossipCluster(
-            new_name(self._entropy), address, self._entropy, _now()
-        )
-        self._parsed, self._verdicts = {}, {}
-        return GossipServer(cluster, self.keys, self._on_activity)
 
     def _restore(self, address: Address) -> GossipCluster | None:
         try:
@@ -300,19 +259,6 @@ class GossipMember:
             draft.replace(self._state_file)
         except OSError as error:
             log.warning("cannot save the state of gossip: %s", error)
-
-
-def _encode(records: Mapping[str, NetworkRecords], networks: Iterable[Network]) -> _Entries:
-    entries: _Entries = {}
-    for network in networks:
-        values = entries.setdefault(network.id, {})
-        for peer in records[network.id].peers:
-            values[EntryKey(PEER_TABLE, peer.key)] = EntryValue(encode_peer(peer, network))
-        for endpoint in records[network.id].endpoints:
-            # Engine 20.10 takes every update for "disabled", and every creation for "enabled".
-            value = EntryValue(encode_endpoint(endpoint), is_update=endpoint.disabled)
-            values[EntryKey(ENDPOINT_TABLE, endpoint.key)] = value
-    return entries
 
 
 def _now() -> float:

@@ -144,6 +144,7 @@ class AttachedNode(Struct, frozen=True):
 
     address: IPv4Address  # its own in the network
     host: IPv4Address | None = None  # from which its session comes
+    down: bool = False  # the managers have given up its tasks
 
 
 class AllocatedNetwork(Struct, frozen=True):
@@ -295,8 +296,8 @@ class ContainerInterface(Struct, frozen=True):
     """What the engine needs to connect a container: a local macvlan network and an address."""
 
     network_id: str
-    parent: str  # the macvlan network's parent device; one per subnet, the same after a reboot
-    macvlan_mode: Literal["vepa", "private", "bridge"]  # "bridge" from earlier versions
+    parent: str  # the macvlan network's parent device; see `plan/parents.py`
+    macvlan_mode: Literal["vepa", "private"]
     subnet: IPv4Network
     gateway: IPv4Address  # also the container's resolver
     mtu: int  # inherited from the parent
@@ -356,7 +357,8 @@ class DataplaneStatus(Struct, frozen=True):
     problems: tuple[str, ...] = ()  # sentences for the user: what is missing or fails, what to do
     members: tuple[MemberStatus, ...] = ()
     networks: dict[str, NetworkStatus] = {}  # by id
-    broken_tasks: dict[str, str] = {}  # by id: why the task's container has lost a network for good
+    # The devices that can carry a running container. None from version 0.2.0, which does not tell.
+    parents: frozenset[str] | None = None
     warnings: tuple[str, ...] = ()  # sentences for the user about what is ignored on purpose
 
 

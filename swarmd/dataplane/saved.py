@@ -10,11 +10,10 @@ import logging
 from pathlib import Path
 from typing import TypeVar
 
-from msgspec.structs import replace
-
 from swarmd.base.entropy import Entropy, new_id
 from swarmd.base.errors import InvalidArgument
 from swarmd.dataplane import protocol
+from swarmd.dataplane.plan.absences import Absence
 from swarmd.dataplane.plan.frames import SenderKey
 from swarmd.dataplane.protocol import NodeConfig, TaskConfig
 
@@ -36,8 +35,7 @@ class SavedConfig:
         for path in sorted(directory.glob("task-*.json"), key=lambda p: p.stat().st_mtime_ns):
             if task := self._read(path, TaskConfig):
                 self.tasks[task.id] = task
-        # Why a task's container has lost a network for good, by the task's id.
-        self.broken = self._read(directory / "broken.json", dict[str, str]) or {}
+        self.absences = self._read(directory / "absences.json", tuple[Absence, ...]) or ()
         # The `bound_numbers` that the kernel may hold.
         self.bound_numbers = self._read(directory / "ports.json", dict[str, int]) or {}
         self.sender_key = self._read(directory / "key.json", SenderKey) or self._new_sender_key()
@@ -55,11 +53,11 @@ class SavedConfig:
         self._write(f"task-{task.id}.json", task)
         self.tasks[task.id] = task
 
-    def set_broken(self, task_id: str, reason: str) -> None:
-        """Note why a task has lost a network, or with "" that it has all again."""
-        if self.broken.get(task_id, "") != reason:
-            self.broken = {id: why for id, why in (self.broken | {task_id: reason}).items() if why}
-            self._write("broken.json", self.broken)
+    def put_absences(self, absences: tuple[Absence, ...]) -> None:
+        """Replace the addresses whose node the gossip has dropped."""
+        if absences != self.absences:
+            self._write("absences.json", absences)
+            self.absences = absences
 
     def put_bound_numbers(self, numbers: dict[str, int]) -> None:
         """Replace the router's numbers of the ports that have an address."""
@@ -69,10 +67,6 @@ class SavedConfig:
 
     def delete_task(self, task_id: str) -> None:
         """Remove a task, if it is known."""
-        self.set_broken(task_id, "")
-        if task_id in self.sender_key.exempt:
-            self.sender_key = replace(self.sender_key, exempt=self.sender_key.exempt - {task_id})
-            self._write("key.json", self.sender_key)
         if self.tasks.pop(task_id, None):
             (self._directory / f"task-{task_id}.json").unlink(missing_ok=True)
 
@@ -80,11 +74,11 @@ class SavedConfig:
         """Forget all, and begin a new instance."""
         for path in self._directory.glob("*.json"):
             path.unlink()
-        self.node, self.tasks, self.broken, self.bound_numbers = None, {}, {}, {}
+        self.node, self.tasks, self.absences, self.bound_numbers = None, {}, (), {}
         self.instance, self.sender_key = self._new_instance(), self._new_sender_key()
 
     def _new_sender_key(self) -> SenderKey:
-        key = SenderKey(new_id(self._entropy).encode(), exempt=frozenset(self.tasks))
+        key = SenderKey(new_id(self._entropy).encode())
         self._write("key.json", key)
         return key
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import os
 from collections.abc import Iterable
@@ -27,19 +26,18 @@ from swarmd.dataplane.kernel.namespaces import KernelError, NetworkNamespace
 from swarmd.dataplane.kernel.resets import ConnectionResets
 from swarmd.dataplane.member import GossipMember
 from swarmd.dataplane.plan import topology
+from swarmd.dataplane.plan.absences import Absences
 from swarmd.dataplane.plan.balancing import (
-    HostPort,
-    Target,
     bound_numbers,
     published_ports,
     router_ports,
 )
 from swarmd.dataplane.plan.layout import Layout
 from swarmd.dataplane.plan.objects import KernelState
+from swarmd.dataplane.plan.parents import usable_parents
 from swarmd.dataplane.plan.plan import container_interfaces, devices_of, plan
-from swarmd.dataplane.ports.ports import PortHolder, describe_failure
-from swarmd.dataplane.ports.proxy import Ipv6Proxy
-from swarmd.dataplane.ports.sourceports import source_ports, within_budget
+from swarmd.dataplane.plan.topology import Overlay
+from swarmd.dataplane.ports.publisher import PortPublisher, with_chosen_ports
 from swarmd.dataplane.protocol import (
     SERVICE_VERSION,
     CheckRequest,
@@ -47,10 +45,8 @@ from swarmd.dataplane.protocol import (
     Finding,
     Network,
     NodeConfig,
-    Port,
     TaskConfig,
     TaskResult,
-    TaskState,
 )
 from swarmd.dataplane.requirements import missing_programs
 from swarmd.dataplane.saved import SavedConfig
@@ -89,19 +85,15 @@ class NetworkService:
         self._layout = layout
         self._router = router
         self._kernel = Kernel(layout, host, router, firewall)
-        self._ports = PortHolder()
-        self._proxy = Ipv6Proxy()
+        self._ports = PortPublisher()
+        self._absences = Absences()
         self._resets = ConnectionResets(router)
         self._egress = EgressCheck(host, router)
-        # The tasks as of the last pass: their containers may be on the devices that it left.
-        self._connected: list[TaskConfig] = []
         self._wanted = KernelState()
         self._planned_for: tuple[object, ...] = ()  # the arguments of `plan`; never mutated
         self._passing = asyncio.Lock()
         self._changed = asyncio.Event()  # since the last pass began
         self._failure = ""  # of the last pass
-        self._port_problems: list[str] = []
-        self._mesh_ports: set[HostPort] = set()
         self._logged: set[str] = set()
         self._adopting_until = 0.0
         self._has_left = False
@@ -121,7 +113,7 @@ class NetworkService:
             self.config.clear()  # as after a reboot: no container can be on our devices
         elif self.config.is_new:
             self._adopting_until = _now() + ADOPTION_SECONDS
-        self._connected = _with_interfaces(self.config.tasks.values())
+        self._absences = Absences(self.config.absences)
         self._changed.set()
 
     async def run(self) -> None:
@@ -130,12 +122,13 @@ class NetworkService:
             async with Tasks() as tasks:
                 tasks.spawn(self.member.run(), "gossip")
                 tasks.spawn(self.resolver.run(), "resolver")
+                tasks.spawn(self._resets.run(), "probes")
                 tasks.spawn(self._keep_repaired(), "repair")
                 while True:
                     await self._changed.wait()
                     await self._settle()
         finally:
-            self._ports.hold_only(())
+            self._ports.release_all()
 
     async def put_node(self, node: NodeConfig) -> None:
         """Set the node's configuration. What fails in the kernel shows in `status`."""
@@ -143,24 +136,6 @@ class NetworkService:
         self._named_node = node
         self._store_node(node)
         await self._settle()
-
-    def _store_node(self, node: NodeConfig) -> None:
-        """Store `node`, with those of the earlier attachments that a task still uses."""
-        if old := self.config.node:
-            named = {own.network.id for own in node.attachments}
-            used = {a.network.id for task in self.config.tasks.values() for a in task.attachments}
-            kept = [own for own in old.attachments if own.network.id in used - named]
-            node = replace(node, attachments=(*node.attachments, *kept))
-            if node.networks is None:
-                node = replace(
-                    node,
-                    services=old.services,
-                    former_services=old.former_services,
-                    networks=old.networks,
-                )
-        if node != old:
-            self.config.put_node(node)
-            self._changed.set()
 
     async def put_task(self, task: TaskConfig) -> TaskResult:
         """Add or change a task. If it is rejected, all stays as it was.
@@ -171,12 +146,10 @@ class NetworkService:
         await self._require_encryption(task)
         self._require_member()
         old = self.config.tasks.get(task.id)
-        task = _with_chosen_ports(task, old)
+        task = with_chosen_ports(task, old)
         is_new = old is None or (old.attachments, old.ports) != (task.attachments, task.ports)
         if is_new:
             task = self._admit(task, old)
-        if old and old.state is TaskState.SERVING and task.state is TaskState.PREPARED:
-            self.config.set_broken(task.id, "")  # it has stopped, and starts with new interfaces
         if task != old:
             self.config.put_task(task)
             self._changed.set()
@@ -188,11 +161,7 @@ class NetworkService:
             await self._settle()
         if self._failure:
             raise Unavailable(self._failure)
-        host_ports = tuple(port for port in task.ports if port.mode == "host")
-        attachments = self.config.node.attachments if self.config.node else ()
-        first = task.connected[0].network.id
-        address = next((own.address for own in attachments if own.network.id == first), None)
-        return TaskResult(container_interfaces(self._layout, task), host_ports, address)
+        return self._result_for(task)
 
     async def delete_task(self, task_id: str) -> None:
         """Remove a task, and all that only it needed."""
@@ -212,8 +181,7 @@ class NetworkService:
             self._has_left = True
             self.member.leave()
             self.config.clear()
-            await self._proxy.serve_only(())
-            self._ports.hold_only(())
+            await self._ports.stop_serving()
             try:
                 await self._kernel.refresh()
                 await self._kernel.apply(KernelState())
@@ -235,7 +203,7 @@ class NetworkService:
                 network_id: network_status(self.member.members(network_id), found)
                 for network_id, found in records.items()
             },
-            broken_tasks=self.config.broken,
+            parents=usable_parents(self._layout, self._kernel.host_devices),
             warnings=(_IGNORED_NAMES.format(", ".join(ignored[:5])),) if ignored else (),
         )
 
@@ -251,10 +219,22 @@ class NetworkService:
         return found + await check.run()
 
     def _new_check(self, request: CheckRequest) -> NetworkCheck:
-        node, tasks = self.config.node, list(self.config.tasks.values())
-        if node is None:
-            raise Unavailable("the network service does not know its node yet")
+        node, tasks = self._require_node(), list(self.config.tasks.values())
         return NetworkCheck(request, node, tasks, self.member, self.resolver, self._router)
+
+    # Changes of the configuration
+
+    def _store_node(self, node: NodeConfig) -> None:
+        if old := self.config.node:
+            node = _with_kept_parts(node, old, self.config.tasks.values())
+        if node != old:
+            self.config.put_node(node)
+            self._changed.set()
+
+    def _require_node(self) -> NodeConfig:
+        if self.config.node is None:
+            raise Unavailable("the network service does not know its node yet")
+        return self.config.node
 
     def _require_member(self) -> None:
         if self._has_left:
@@ -270,46 +250,11 @@ class NetworkService:
 
     def _admit(self, task: TaskConfig, old: TaskConfig | None) -> TaskConfig:
         """Check the task and hold its ports. Returns it with the ports that were chosen."""
-        node = self.config.node
-        if node is None:
-            raise Unavailable("the network service does not know its node yet")
+        node = self._require_node()
         others = [other for other in self.config.tasks.values() if other is not old]
         validation.check_networks(task, node, others, self._kernel.facts.addresses)
-        validation.check_ports(task, others, self._mesh_ports)
         self._changed.set()  # the next pass releases the ports if the task is rejected
-        ports = list(task.ports)
-        for index, port in enumerate(ports):
-            if port.published_range and not port.published:
-                used = [*ports, *(theirs for other in others for theirs in other.ports)]
-                ports[index] = self._hold_first_free(port, *port.published_range, used)
-            else:
-                ports[index] = self._hold(port)
-        return replace(task, ports=tuple(ports))
-
-    def _hold_first_free(self, port: Port, first: int, last: int, used: Iterable[Port]) -> Port:
-        taken = self._mesh_ports.union(map(HostPort.of, used))
-        reason = "containers or services use all of them"
-        for number in range(first, last + 1):
-            candidate = replace(port, published=number)
-            if not any(map(HostPort.of(candidate).overlaps, taken)):
-                try:
-                    return self._hold(candidate)
-                except InvalidArgument as error:
-                    reason = error.message
-        raise InvalidArgument(f"no port of {first}-{last}/{port.protocol} is available: {reason}")
-
-    def _hold(self, port: Port) -> Port:
-        wanted = HostPort.of(port)
-        if port.mode == "ingress":
-            # Another node may have the port's address, and an update may just be removing that.
-            narrower = (other for other in self._mesh_ports if other.address)
-            if not wanted.number or wanted.address or any(map(wanted.overlaps, narrower)):
-                return port
-            wanted = wanted.ipv4 or wanted  # as on the nodes without a task, IPv6 may be taken
-        try:
-            return replace(port, published=self._ports.acquire(wanted))
-        except OSError as error:
-            raise InvalidArgument(describe_failure(wanted, error)) from error
+        return self._ports.acquire(task, others)
 
     async def _require_devices(self, task: TaskConfig, old: TaskConfig | None) -> None:
         for attachment in task.attachments:
@@ -321,6 +266,19 @@ class NetworkService:
                 self._changed.set()
                 await self._settle()
                 raise InvalidArgument(problem)
+
+    def _result_for(self, task: TaskConfig) -> TaskResult:
+        interfaces = container_interfaces(self._layout, task, self._kernel.host_devices)
+        if not all(interface.parent for interface in interfaces):
+            errors = "; ".join(self._kernel.device_errors.values()) or "it has been deleted"
+            raise Unavailable(f"a device of the task's networks is missing: {errors}")
+        host_ports = tuple(port for port in task.ports if port.mode == "host")
+        attachments = self.config.node.attachments if self.config.node else ()
+        first = task.connected[0].network.id
+        address = next((own.address for own in attachments if own.network.id == first), None)
+        return TaskResult(interfaces, host_ports, address)
+
+    # Problems
 
     def _device_problem(self, network: Network) -> str:
         errors = self._kernel.device_errors
@@ -341,18 +299,20 @@ class NetworkService:
             self._failure,
             self.member.error,
             self.resolver.error,
-            self._proxy.problem(),
             *self._kernel.firewall.problems,
             *(self._device_problem(own.network) for own in (node.attachments if node else ())),
             *(f"the kernel rejected a change: {error}" for error in self._kernel.errors[:3]),
-            *self._port_problems,
-            *(
-                f"{task.container_name} must be restarted: {reason}"
-                for task_id, reason in self.config.broken.items()
-                if (task := self.config.tasks.get(task_id)) and not task.service_id
-            ),
+            *self._ports.problems(),
         ]
         return [problem for problem in found if problem]
+
+    def _log_new_problems(self) -> None:
+        problems = set(self._problems()) - {self.member.error, self.resolver.error}  # log their own
+        for problem in sorted(problems - self._logged):
+            log.warning("%s", problem)
+        self._logged = problems
+
+    # Passes
 
     async def _keep_repaired(self) -> None:
         while True:
@@ -386,96 +346,50 @@ class NetworkService:
         node = replace(node, attachments=tuple(topology.active_attachments(node, tasks)))
         self.member.update(node, tasks)
         records = self.member.records()
-        overlays = topology.overlays(node, tasks, records)
-        self._ports.reserve_for(node)
-        ports = await self._hold_ports(published_ports(overlays, tasks), tasks)
-        await self._resets.find(overlays, node.gossip_port, began)
-        overlays = [self._resets.with_lost(overlay, began) for overlay in overlays]
-        host, former = self._kernel.facts, tuple(self._resets.destinations)
+        overlays = await self._follow_absences(node, topology.overlays(node, tasks, records))
+
+        # Only ports that are held get rules.
+        ports = await self._ports.hold_only(node, published_ports(overlays, tasks), tasks)
         numbers = bound_numbers(ports, self.config.bound_numbers)
         self.config.put_bound_numbers(self.config.bound_numbers | numbers)
-        key = self.config.sender_key
-        inputs = self._layout, node, tasks, overlays, ports, host, former, numbers, key
+
+        host, key = self._kernel.facts, self.config.sender_key
+        inputs = self._layout, node, tasks, overlays, ports, host, numbers, key
         if inputs != self._planned_for:  # most passes are repairs, with the same inputs
             self._wanted, self._planned_for = plan(*inputs), inputs
         try:
             await self._kernel.apply(self._wanted, spare_devices=began < self._adopting_until)
         finally:
-            self._note_broken_tasks()
             await self.resolver.update(node, tasks, records)
-        self._connected = _with_interfaces(tasks)
+
+        # These steps rely on the new rules.
         await self._resets.reset()
-        await self._serve_ipv6(ports, numbers)
+        await self._ports.serve_ipv6(ports, router_ports(self._layout, ports, numbers))
         self.config.put_bound_numbers(numbers)  # nothing leads to the others any more
         _PASS_SECONDS.observe(_now() - began)
 
-    async def _hold_ports(
-        self, ports: dict[HostPort, list[Target]], tasks: Iterable[TaskConfig]
-    ) -> dict[HostPort, list[Target]]:
-        """Hold these ports and no others. Returns those that the host can pass to the router."""
-        own = {HostPort.of(port) for task in tasks for port in task.ports if port.mode == "host"}
-        self._mesh_ports = ports.keys() - own
-        ports, excess = within_budget(ports, source_ports())
-        await self._proxy.serve_only({port.ipv6 for port, targets in ports.items() if targets})
-        failed = self._ports.hold_only(ports)
-        self._port_problems = [
-            describe_failure(part, error)
-            for part, error in failed.items()
-            if error.errno != errno.EADDRNOTAVAIL or part in own
-        ] + ([excess] if excess else [])
-        # A program that has only the IPv6 part of a port does not take the IPv4 part away.
-        return {p: targets for p, targets in ports.items() if (p.ipv4 or p) not in failed}
-
-    async def _serve_ipv6(
-        self, ports: dict[HostPort, list[Target]], numbers: dict[str, int]
-    ) -> None:
-        failed = await self._proxy.serve(
-            {
-                part: (holder, target)
-                for port, target in router_ports(self._layout, ports, numbers).items()
-                if ports[port] and (part := port.ipv6) and (holder := self._ports.socket_of(part))
-            }
-        )
-        self._port_problems += [describe_failure(part, error) for part, error in failed.items()]
-
-    def _note_broken_tasks(self) -> None:
-        """A device that is deleted takes the containers' interfaces along; a new one has none."""
-        lost = self._kernel.created_devices
-        for task in self._connected if lost else ():
-            for attachment in task.connected:
-                network = attachment.network
-                subnet = network.subnet_of(attachment.address)
-                device = self._layout.lower_device(network, subnet) if subnet else ""
-                if device in lost and task.id in self.config.tasks:
-                    self.config.set_broken(
-                        task.id,
-                        f"the container has lost its interface in the network {network.name}, "
-                        f"because the device {device} was deleted from the host",
-                    )
-        self._kernel.created_devices.clear()
-
-    def _log_new_problems(self) -> None:
-        problems = set(self._problems()) - {self.member.error, self.resolver.error}  # log their own
-        for problem in sorted(problems - self._logged):
-            log.warning("%s", problem)
-        self._logged = problems
+    async def _follow_absences(self, node: NodeConfig, overlays: list[Overlay]) -> list[Overlay]:
+        """Return the networks with the addresses that have no record, but may have connections."""
+        members = {member.address for member in self.member.members()}
+        outcome = self._absences.update(node, overlays, self.member.take_dropped(), members, _now())
+        self.config.put_absences(self._absences.current)
+        await self._resets.find(outcome, overlays, _now())
+        return [self._resets.added_to(self._absences.added_to(overlay)) for overlay in overlays]
 
 
-def _with_interfaces(tasks: Iterable[TaskConfig]) -> list[TaskConfig]:
-    """Return the tasks that may run: a plain container is prepared only while it is stopped."""
-    return [task for task in tasks if task.service_id or task.state is TaskState.SERVING]
-
-
-def _with_chosen_ports(task: TaskConfig, old: TaskConfig | None) -> TaskConfig:
-    """Return `task` with the host ports that an earlier call chose for it."""
-    earlier = list(old.ports) if old else []
-    ports = []
-    for port in task.ports:
-        same = (p for p in earlier if port in (p, replace(p, published=0)))
-        if found := next(same, None):
-            earlier.remove(found)
-        ports.append(found or port)
-    return replace(task, ports=tuple(ports))
+def _with_kept_parts(node: NodeConfig, old: NodeConfig, tasks: Iterable[TaskConfig]) -> NodeConfig:
+    """Add the attachments of `old` that a task still uses, and what `node` does not know yet."""
+    named = {own.network.id for own in node.attachments}
+    used = {attachment.network.id for task in tasks for attachment in task.attachments}
+    kept = [own for own in old.attachments if own.network.id in used - named]
+    informed = old if node.networks is None else node
+    return replace(
+        node,
+        attachments=(*node.attachments, *kept),
+        services=informed.services,
+        former_services=informed.former_services,
+        networks=informed.networks,
+    )
 
 
 def _now() -> float:

@@ -264,7 +264,11 @@ class NodeNetwork:
             await self._end_service()
         async with Tasks() as tasks:
             tasks.spawn(self.tasks.attachments.run(agent.call), "attachments")
+            tasks.spawn(self.tasks.watch_parents(self._parents), "parent-devices")
             await self._keep_supervising(agent)
+
+    def _parents(self) -> frozenset[str] | None:
+        return None if self.status is None else self.status.parents
 
     async def _keep_supervising(self, agent: Agent) -> None:
         described = self.why_unusable()
@@ -301,7 +305,6 @@ class NodeNetwork:
                 await self.client.put_node(config)
                 self._sent = config
             await self.endpoints.sync(restarted=restarted)
-            self.endpoints.note_broken(status.broken_tasks)
             self._failure = ""
         except SwarmError as error:
             failure = error.message

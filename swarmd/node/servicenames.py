@@ -93,7 +93,10 @@ def _service(service: api.NamedService) -> NamedService:
 
 
 def _network(network: api.AllocatedNetwork) -> AllocatedNetwork:
-    nodes = (AttachedNode(IPv4Address(node.address), _ipv4(node.host)) for node in network.nodes)
+    nodes = (
+        AttachedNode(IPv4Address(node.address), _ipv4(node.host), node.down)
+        for node in network.nodes
+    )
     return AllocatedNetwork(network.id, network.attachable, tuple(nodes))
 
 

@@ -343,9 +343,9 @@ def test_connections_outlast_a_network_service_that_the_gossip_gives_up(lab: Ser
         assert exchange(stream)[0] == "web.1"
         a.kill()
         try:
-            wait_until(
-                "b drops the task", lambda: "10.0.1.11" not in b.in_router("ip neighbour"), 90
-            )
+            wait_until("b drops the task", lambda: not who(client, VIP), 90)
+            wait_until("b drops the node", lambda: len(b.status().members) == 2, 90)
+            assert exchange(stream)[0] == "web.1"
         finally:
             a.spawn()
             a.wait_ready()
@@ -353,25 +353,19 @@ def test_connections_outlast_a_network_service_that_the_gossip_gives_up(lab: Ser
         assert exchange(stream)[0] == "web.1"
 
 
-def test_tasks_on_a_device_that_was_made_anew_are_reported(lab: ServiceLab) -> None:
+def test_a_parent_lasts_exactly_as_long_as_the_device_below_it(lab: ServiceLab) -> None:
     a = lab.nodes[0]
-    a.start(task("lost", at(WIDE, "10.0.4.10"), at(FRONT, "10.0.1.10")))
-    a.start(task("plain", at(FRONT, "10.0.1.11"), service_id=""))
-    a.start(task("sound", at(WIDE, "10.0.4.11")))
-    assert a.status().broken_tasks == {}
+    config = task("both", at(WIDE, "10.0.4.10"), at(FRONT, "10.0.1.10"))
+    sound, lost = (interface.parent for interface in a.put(config).interfaces)
+    assert {sound, lost} <= a.status().parents
     a.host.run(["ip", "link", "delete", f"{a.layout.prefix}v4097"])
-    wait_until("the loss is seen", lambda: a.status().broken_tasks)
-    a.start(task("new", at(FRONT, "10.0.1.12")))
+    wait_until("the loss is seen", lambda: lost not in a.status().parents)
     a.kill()
     a.spawn()
     a.wait_ready()
-    status = a.status()
-    assert status.broken_tasks.keys() == {"lost", "plain"}
-    assert "lost its interface in the network front" in status.broken_tasks["lost"]
-    assert "plain must be restarted" in str(status.problems)
-    a.put(task("plain", at(FRONT, "10.0.1.11"), service_id="", state=TaskState.PREPARED))
-    a.remove("lost")
-    assert a.status().broken_tasks == {}
+    same, new = (interface.parent for interface in a.put(config).interfaces)
+    assert same == sound and new != lost
+    assert {sound, lost, new} & a.status().parents == {sound, new}
 
 
 def way_out(node: ServiceNode) -> Finding:

@@ -462,25 +462,6 @@ def test_a_service_of_another_version_is_replaced(lab: Lab) -> None:
     assert lab.wait_running("web")[0]["ID"] == task["ID"]
 
 
-def reboot(lab: Lab, name: str) -> None:
-    """End all processes of a host, forget what is in its memory, and start engine and swarmd."""
-    node, engine, host = lab.nodes[name], lab.engines[name], lab.lan.host(name)
-    node.kill()
-    engine.kill()
-    host.kill_all()
-    script = f"""
-        grep -oE '({engine.root}|{node.root})[^ ]*' /proc/mounts | sort -r | xargs -rn1 umount -l
-        rm -rf {engine.root}/exec {engine.root}/pid {node.root}/run
-        for link in $(ip -br link | cut -d' ' -f1 | cut -d@ -f1 | grep -vxE 'lo|eth0'); do
-            ip link delete $link
-        done
-        nft flush ruleset; conntrack -F
-    """
-    host.run(["sh", "-c", script], check=False)
-    engine.start()
-    node.start()
-
-
 @pytest.mark.parametrize("event", ["reboot", "engine", "service", "flush"])
 def test_traffic_returns_by_itself(lab: Lab, event: str) -> None:
     pair(lab)
@@ -501,7 +482,9 @@ def test_traffic_returns_by_itself(lab: Lab, event: str) -> None:
 
     wait_until("traffic flows", works, 90)
     if event == "reboot":
-        reboot(lab, "w")
+        lab.power_off("w")
+        lab.engines["w"].start()
+        worker.start()
     elif event == "engine":
         lab.engines["w"].restart()
     elif event == "service":

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from swarmd.api.pb import options_pb2 as swarmd_dot_api_dot_pb_dot_options__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n swarmd/api/pb/servicenames.proto\x12\tswarmd.v1\x1a\x1bswarmd/api/pb/options.proto\"\x13\n\x11WatchNamesRequest\"\xa0\x01\n\x12WatchNamesResponse\x12)\n\x08services\x18\x01 \x03(\x0b\x32\x17.swarmd.v1.NamedService\x12\x30\n\x0f\x66ormer_services\x18\x02 \x03(\x0b\x32\x17.swarmd.v1.NamedService\x12-\n\x08networks\x18\x03 \x03(\x0b\x32\x1b.swarmd.v1.AllocatedNetwork\"Z\n\x10\x41llocatedNetwork\x12\n\n\x02id\x18\x01 \x01(\t\x12\x12\n\nattachable\x18\x02 \x01(\x08\x12&\n\x05nodes\x18\x03 \x03(\x0b\x32\x17.swarmd.v1.AttachedNode\"-\n\x0c\x41ttachedNode\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\x8f\x01\n\x0cNamedService\x12\x12\n\nnetwork_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\x12\x12\n\nvirtual_ip\x18\x03 \x01(\t\x12\x12\n\nservice_id\x18\x04 \x01(\t\x12\x10\n\x08hostname\x18\x05 \x01(\t\x12\"\n\x05ports\x18\x06 \x03(\x0b\x32\x13.swarmd.v1.MeshPort\"U\n\x08MeshPort\x12\x10\n\x08protocol\x18\x01 \x01(\x05\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x11\n\tpublished\x18\x03 \x01(\r\x12\x14\n\x0chost_address\x18\x04 \x01(\t2\x80\x01\n\x0cServiceNames\x12p\n\nWatchNames\x12\x1c.swarmd.v1.WatchNamesRequest\x1a\x1d.swarmd.v1.WatchNamesResponse\"#\xca\xae\xee\x98\x02\x1d\n\x0cswarm-worker\n\rswarm-manager0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n swarmd/api/pb/servicenames.proto\x12\tswarmd.v1\x1a\x1bswarmd/api/pb/options.proto\"\x13\n\x11WatchNamesRequest\"\xa0\x01\n\x12WatchNamesResponse\x12)\n\x08services\x18\x01 \x03(\x0b\x32\x17.swarmd.v1.NamedService\x12\x30\n\x0f\x66ormer_services\x18\x02 \x03(\x0b\x32\x17.swarmd.v1.NamedService\x12-\n\x08networks\x18\x03 \x03(\x0b\x32\x1b.swarmd.v1.AllocatedNetwork\"Z\n\x10\x41llocatedNetwork\x12\n\n\x02id\x18\x01 \x01(\t\x12\x12\n\nattachable\x18\x02 \x01(\x08\x12&\n\x05nodes\x18\x03 \x03(\x0b\x32\x17.swarmd.v1.AttachedNode\";\n\x0c\x41ttachedNode\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x0c\n\x04\x64own\x18\x03 \x01(\x08\"\x8f\x01\n\x0cNamedService\x12\x12\n\nnetwork_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\x12\x12\n\nvirtual_ip\x18\x03 \x01(\t\x12\x12\n\nservice_id\x18\x04 \x01(\t\x12\x10\n\x08hostname\x18\x05 \x01(\t\x12\"\n\x05ports\x18\x06 \x03(\x0b\x32\x13.swarmd.v1.MeshPort\"U\n\x08MeshPort\x12\x10\n\x08protocol\x18\x01 \x01(\x05\x12\x0e\n\x06target\x18\x02 \x01(\r\x12\x11\n\tpublished\x18\x03 \x01(\r\x12\x14\n\x0chost_address\x18\x04 \x01(\t2\x80\x01\n\x0cServiceNames\x12p\n\nWatchNames\x12\x1c.swarmd.v1.WatchNamesRequest\x1a\x1d.swarmd.v1.WatchNamesResponse\"#\xca\xae\xee\x98\x02\x1d\n\x0cswarm-worker\n\rswarm-manager0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,11 +41,11 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ALLOCATEDNETWORK']._serialized_start=260
   _globals['_ALLOCATEDNETWORK']._serialized_end=350
   _globals['_ATTACHEDNODE']._serialized_start=352
-  _globals['_ATTACHEDNODE']._serialized_end=397
-  _globals['_NAMEDSERVICE']._serialized_start=400
-  _globals['_NAMEDSERVICE']._serialized_end=543
-  _globals['_MESHPORT']._serialized_start=545
-  _globals['_MESHPORT']._serialized_end=630
-  _globals['_SERVICENAMES']._serialized_start=633
-  _globals['_SERVICENAMES']._serialized_end=761
+  _globals['_ATTACHEDNODE']._serialized_end=411
+  _globals['_NAMEDSERVICE']._serialized_start=414
+  _globals['_NAMEDSERVICE']._serialized_end=557
+  _globals['_MESHPORT']._serialized_start=559
+  _globals['_MESHPORT']._serialized_end=644
+  _globals['_SERVICENAMES']._serialized_start=647
+  _globals['_SERVICENAMES']._serialized_end=775
 # @@protoc_insertion_point(module_scope)

@@ -32,12 +32,14 @@ class AllocatedNetwork(_message.Message):
     def __init__(self, id: _Optional[str] = ..., attachable: _Optional[bool] = ..., nodes: _Optional[_Iterable[_Union[AttachedNode, _Mapping]]] = ...) -> None: ...
 
 class AttachedNode(_message.Message):
-    __slots__ = ("host", "address")
+    __slots__ = ("host", "address", "down")
     HOST_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    DOWN_FIELD_NUMBER: _ClassVar[int]
     host: str
     address: str
-    def __init__(self, host: _Optional[str] = ..., address: _Optional[str] = ...) -> None: ...
+    down: bool
+    def __init__(self, host: _Optional[str] = ..., address: _Optional[str] = ..., down: _Optional[bool] = ...) -> None: ...
 
 class NamedService(_message.Message):
     __slots__ = ("network_id", "names", "virtual_ip", "service_id", "hostname", "ports")

@@ -77,6 +77,7 @@ class NetworkDB:
         self._unconfirmed: set[str] = set()
         self._confirm_by = math.inf
         self._has_cluster_state = False
+        self._dropped: set[str] = set()
         self.attachments = Attachments()
         self.attachments.add_node(self._name)
         self.bulk_syncs = 0
@@ -97,6 +98,11 @@ class NetworkDB:
     def take_changed(self) -> set[str]:
         """Return the networks whose `entries` have changed since the last call."""
         return self._tables.take_changed()
+
+    def take_dropped(self) -> set[str]:
+        """Return the nodes whose entries `drop_node` has deleted since the last call."""
+        dropped, self._dropped = self._dropped, set()
+        return dropped
 
     def peers(self, network: str) -> list[ClusterMember]:
         """Return the other live members that are attached to a network."""
@@ -205,6 +211,8 @@ class NetworkDB:
 
     def drop_node(self, name: str) -> None:
         """Delete the attachments and entries of a node that has left or failed."""
+        if self._shared_with(name):
+            self._dropped.add(name)
         self.attachments.drop_node(name)
         for network in self._joined:
             self._tables.drop_owner(network, name)

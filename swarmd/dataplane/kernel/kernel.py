@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Interface
 from itertools import groupby
 from pathlib import Path
@@ -17,6 +17,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from swarmd.base import metrics
+from swarmd.base.entropy import SystemEntropy
 from swarmd.dataplane.kernel.announcements import Announcements
 from swarmd.dataplane.kernel.firewall import HostFirewall
 from swarmd.dataplane.kernel.namespaces import KernelError, NetworkNamespace
@@ -46,6 +47,7 @@ from swarmd.dataplane.plan.objects import (
     SecurityPolicy,
     Translation,
 )
+from swarmd.dataplane.plan.parents import with_parents
 
 _CONNTRACK_MAX = Path("/proc/sys/net/netfilter/nf_conntrack_max")
 _APPLIED = metrics.counter(
@@ -175,7 +177,6 @@ class Kernel:
     ) -> None:
         self.facts = listings.HostNetworking()
         self.device_errors: dict[str, str] = {}  # why a wanted device does not exist, by name
-        self.created_devices: set[str] = set()  # whoever reads this clears it
         self.firewall = firewall
         self._layout = layout
         self._host = _NamespaceApplier(host, [f"ip {layout.table}", f"netdev {layout.table}"])
@@ -188,9 +189,9 @@ class Kernel:
         self._forwarding: bool | None = None  # whether FORWARD has our rules, if that is known
 
     @property
-    def host_devices(self) -> Collection[str]:
-        """Return the names of our devices in the host's namespace."""
-        return self._host.found.devices.keys()
+    def host_devices(self) -> Mapping[str, Device]:
+        """Return our devices in the host's namespace, by name."""
+        return self._host.found.devices
 
     @property
     def errors(self) -> list[str]:
@@ -286,7 +287,8 @@ class Kernel:
 
     async def _apply_devices(self, wanted: KernelState, spare_devices: bool) -> None:
         host, router = self._host, self._router
-        await self._delete_devices(wanted, spare_devices)
+        await self._delete_devices(self._with_parents(wanted), spare_devices)
+        wanted = self._with_parents(wanted)  # a deleted device has taken its parent along
         self.device_errors = {}
         missing = [
             device
@@ -307,6 +309,9 @@ class Kernel:
             host.forget_device_chains()
             router.forget_tables()
             await self._read()
+
+    def _with_parents(self, wanted: KernelState) -> KernelState:
+        return with_parents(self._layout, wanted, self.host_devices, SystemEntropy())
 
     async def _delete_devices(self, wanted: KernelState, spare_devices: bool) -> None:
         """One at a time: deleting a device also deletes its peer and the devices on it."""
@@ -345,7 +350,6 @@ class Kernel:
             self.device_errors[device.name] = str(error)
             return
         _APPLIED.labels("ip").inc()
-        self.created_devices.add(device.name)
         applier = self._host if device.name in wanted.host.devices else self._router
         applier.found.devices[device.name] = Device(device.name, "", device.mtu, up=False)
         if device.peer:

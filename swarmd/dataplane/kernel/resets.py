@@ -1,28 +1,33 @@
-"""Resets the TCP connections that the router has sent on to a task that is gone.
+"""Ends the TCP connections whose other end is gone. `plan/absences.py` decides which those are.
 
-Conntrack repeats its first decision for as long as a connection lasts, so such a connection would
-hang until TCP gives up. Without its entry, the next packet goes to another task or to the router,
-and either responds with a reset.
+Conntrack repeats its first decision for as long as a connection lasts. Without its entry, the next
+packet goes to another task or to the router, and either responds with a reset.
 
-A connection to a container's own address bypasses the router. If the container's host has failed,
-so that nothing closes the connection, its packets are led to the router, which rejects them.
+An end that only waits sends no packet, so it is probed: it gets a SYN in the name of the other end,
+to which it responds with an ACK (RFC 5961). Like a keepalive probe, that ACK does no harm to a
+connection that the other end still has, and gets a reset otherwise.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address
-from itertools import compress
+from pathlib import Path
 
 from msgspec.structs import replace
 
 from swarmd.dataplane.kernel.namespaces import KernelError, NetworkNamespace
 from swarmd.dataplane.plan import listings
-from swarmd.dataplane.plan.objects import Connection
+from swarmd.dataplane.plan.absences import Outcome
+from swarmd.dataplane.plan.balancing import entry_mark
+from swarmd.dataplane.plan.layout import UPLINKS
+from swarmd.dataplane.plan.objects import Connection, TcpEnd
 from swarmd.dataplane.plan.rules import UNTRACKED_MARK
 from swarmd.dataplane.plan.topology import Overlay
 
@@ -31,109 +36,133 @@ log = logging.getLogger(__name__)
 # How long the router keeps the virtual IP of a connection that it has reset. The address may have
 # gone with the service's last record, and a client whose ARP requests fail sends no packet.
 LINGER_SECONDS = 60.0
-# The gossip drops all records of a node whose network service is away for a few seconds, as during
-# an upgrade. Its containers still run, so their connections are kept while its host responds.
-RESTART_SECONDS = 30.0
-RESPONSE_TIMEOUT_SECONDS = 0.5
-# How long packets to the containers of a failed host are rejected. That includes the first
-# keepalive probe of an idle connection, which Linux sends after two hours.
-LOST_SECONDS = 3 * 3600.0
-# The rejection begins this long after the records have disappeared. Gossip drops a host sooner than
-# the managers replace its tasks, and a direct connection should survive a short partition.
-PARTITION_SECONDS = 15.0
+# Probes are repeated, because after an outage the way back may open later than the way there.
+PROBE_COUNT = 5
+PROBE_INTERVAL_SECONDS = 4.0
 
 
 class ConnectionResets:
-    """Each pass calls `find` before it plans, and `reset` once the new rules are in force."""
+    """Each pass calls `find` before it plans, and `reset` once the new rules are in force.
+
+    `run` it as a task.
+    """
 
     def __init__(self, router: NetworkNamespace) -> None:
         self._router = router
-        # For each container's address: its host ("" for this one), and when it last had a record.
-        self._containers: dict[IPv4Address, tuple[str, float]] = {}
-        self._due: list[Connection] = []
-        self._lost_since: dict[IPv4Address, float] = {}
-        self.destinations: dict[IPv4Address, float] = {}
-        """The addresses that clients of reset connections may still send to, and until when."""
+        self._overlays: Sequence[Overlay] = ()
+        self._due: dict[tuple[str, ...], list[Connection]] = {}  # by conntrack's selector
+        self._lingering: dict[IPv4Address, float] = {}  # until when
+        self._probes_left: dict[str, int] = {}  # by doubtful address
+        self._has_probes = asyncio.Event()
 
-    async def find(self, overlays: Iterable[Overlay], gossip_port: int, now: float) -> None:
-        """Note the connections to containers that have lost their record since the last call.
+    async def find(self, outcome: Outcome, overlays: Sequence[Overlay], now: float) -> None:
+        """Note the connections that `outcome` concerns."""
+        self._overlays = overlays
+        self._probes_left |= dict.fromkeys(map(str, outcome.doubtful), PROBE_COUNT)
+        self._lingering = {ip: end for ip, end in self._lingering.items() if end > now}
+        gone = set(map(str, outcome.gone))
+        marks = self._entry_marks(outcome.gone)
+        for connection in await self._connections() if gone else ():
+            if selector := _selector(connection, gone, marks):
+                self._due.setdefault(selector, []).append(connection)
+            if connection.established and connection.server.address in gone:
+                self._lingering[IPv4Address(connection.client.peer_address)] = now + LINGER_SECONDS
 
-        A draining task keeps its record. Only a loss counts, never an absence: a process that has
-        just started may not know all records yet.
-        """
-        present: dict[IPv4Address, tuple[str, float]] = {}
-        for overlay in overlays:
-            present |= dict.fromkeys(overlay.local, ("", now))
-            present |= {ip: (str(peer.record.host), now) for ip, peer in overlay.remote.items()}
-        lost = {ip: entry for ip, entry in self._containers.items() if ip not in present}
-        silent = {host for host, seen_at in lost.values() if now < seen_at + RESTART_SECONDS}
-        silent -= {"", *(host for host, _ in present.values())}
-        responses = await asyncio.gather(*(_responds(host, gossip_port) for host in silent))
-        restarting = set(compress(silent, responses))
-        gone = {ip for ip, (host, _) in lost.items() if host not in restarting}
-        self._containers = present | {ip: lost[ip] for ip in lost.keys() - gone}
-        self.destinations = {ip: end for ip, end in self.destinations.items() if end > now}
-        self._lost_since = {
-            ip: since
-            for ip, since in self._lost_since.items()
-            if now < since + LOST_SECONDS and ip not in present
-        } | {ip: now for ip in gone if lost[ip][0] in silent}
-        if not gone:
-            return
+    def added_to(self, overlay: Overlay) -> Overlay:
+        """Return `overlay` with the virtual IPs that clients of reset connections may send to."""
+        unused = (ip for ip in self._lingering if ip not in overlay.remote)
+        return replace(overlay, virtual_ips=(*unused, *overlay.virtual_ips))
+
+    async def reset(self) -> None:
+        """Forget the connections that `find` has noted, and probe their ends on this node."""
+        due, self._due = self._due, {}
+        for selector, connections in due.items():
+            with suppress(KernelError):  # it fails if they have expired meanwhile
+                await self._router.run("conntrack", "-D", "-p", "tcp", "--dst-nat", *selector)
+            await self._probe(
+                end for c in connections if c.established for end in (c.client, c.server)
+            )
+        if self._probes_left:
+            self._has_probes.set()
+
+    async def run(self) -> None:
+        """Probe the connections with doubtful addresses, until cancelled."""
+        while True:
+            await self._has_probes.wait()
+            doubtful = self._probes_left
+            self._probes_left = {ip: left - 1 for ip, left in doubtful.items() if left > 1}
+            if not self._probes_left:
+                self._has_probes.clear()
+            ends = [
+                end for end in await asyncio.to_thread(_sockets) if end.peer_address in doubtful
+            ]
+            marks = self._entry_marks(map(IPv4Address, doubtful))
+            for connection in await self._connections():
+                is_doubtful = connection.mark in marks or not doubtful.keys().isdisjoint(
+                    (connection.client.address, connection.server.address)
+                )
+                if connection.established and is_doubtful:
+                    ends += [connection.client, connection.server]
+            await self._probe(ends)
+            await asyncio.sleep(PROBE_INTERVAL_SECONDS)
+
+    def _entry_marks(self, addresses: Iterable[IPv4Address]) -> set[int]:
+        ingress = [overlay.network for overlay in self._overlays if overlay.network.ingress]
+        return {entry_mark(ip) for ip in addresses for network in ingress if network.subnet_of(ip)}
+
+    async def _connections(self) -> list[Connection]:
         try:
             listing = await self._router.run("conntrack", "-L", "-p", "tcp", "--dst-nat")
         except KernelError as error:
             log.warning("connections to tasks that are gone cannot be reset: %s", error)
-            return
-        for connection in listings.parse_connections(listing, set(map(str, gone))):
-            self._due.append(connection)
-            if connection.established:
-                self.destinations[IPv4Address(connection.destination[0])] = now + LINGER_SECONDS
+            return []
+        return listings.parse_connections(listing)
 
-    def with_lost(self, overlay: Overlay, now: float) -> Overlay:
-        """Return `overlay` with the addresses that `find` has seen disappear with their host."""
-        lost = {ip for ip, since in self._lost_since.items() if now >= since + PARTITION_SECONDS}
-        if overlay.network.ingress or not lost:
-            return overlay
-        used = {overlay.balancer, *overlay.virtual_ips}
-        used |= {subnet.gateway for subnet in overlay.network.subnets}
-        used |= {record.virtual_ip for record in overlay.endpoints if record.virtual_ip}
-        unused = sorted(lost - used - self.destinations.keys())
-        return replace(overlay, lost=tuple(filter(overlay.network.subnet_of, unused)))
-
-    async def reset(self) -> None:
-        """Forget the connections that `find` has noted, and make their clients send a packet."""
-        due, self._due = self._due, []
-        for backend in {connection.backend for connection in due}:
-            selector = ("-p", "tcp", "--reply-src", backend, "--dst-nat")
-            with suppress(KernelError):  # it fails if they have expired meanwhile
-                await self._router.run("conntrack", "-D", *selector)
-        if established := [connection for connection in due if connection.established]:
-            await self._router.call(lambda: _prompt_clients(established))
+    async def _probe(self, ends: Iterable[TcpEnd]) -> None:
+        local = {own.attachment.address_text for o in self._overlays for own in o.local.values()}
+        await self._router.call(partial(_send_syns, [end for end in ends if end.address in local]))
 
 
-async def _responds(host: str, port: int) -> bool:
-    """Return whether the kernel of `host` accepts or refuses a TCP connection."""
-    try:
-        with socket.socket() as sock, suppress(ConnectionRefusedError):
-            sock.setblocking(False)
-            async with asyncio.timeout(RESPONSE_TIMEOUT_SECONDS):
-                await asyncio.get_running_loop().sock_connect(sock, (host, port))
-    except OSError:
-        return False
-    return True
+def _selector(
+    connection: Connection, gone: Container[str], marks: Container[int]
+) -> tuple[str, ...]:
+    """Return the options of `conntrack -D` for a connection that must end; () for any other.
 
-
-def _prompt_clients(connections: Iterable[Connection]) -> None:
-    """Send each client a SYN in the name of its server, to which it responds with an ACK.
-
-    That is RFC 5961's challenge, and the ACK gets the reset. A client that waits for a response
-    would otherwise send nothing. It works for virtual IPs; the host lets no such SYN out to a
-    client of the mesh.
+    `marks` are those of the mesh's entry nodes that are gone.
     """
-    for connection in connections:
+    client, server = connection.client, connection.server
+    if server.address in gone:
+        return "--reply-src", server.address
+    if connection.mark:
+        return ("--mark", str(connection.mark)) if connection.mark in marks else ()
+    # A client of a published port may have the same address as a container.
+    if client.address in gone and IPv4Address(client.peer_address) not in UPLINKS:
+        return "--orig-src", client.address, "--orig-dst", client.peer_address
+    return ()
+
+
+def _sockets() -> list[TcpEnd]:
+    """Return the open connections of all network namespaces that have a process.
+
+    Packets between a container and another host bypass the router, so conntrack does not know
+    those connections. Every user may read these files.
+    """
+    found, seen = [], set()
+    for process in filter(str.isdecimal, os.listdir("/proc")):
+        for name in ("tcp", "tcp6"):
+            path = Path("/proc", process, "net", name)
+            with suppress(OSError):  # the process has ended
+                if (inode := path.stat().st_ino) not in seen:  # one for each namespace
+                    found += listings.parse_sockets(path.read_text())
+                    seen.add(inode)
+    return found
+
+
+def _send_syns(ends: Iterable[TcpEnd]) -> None:
+    for end in ends:
         with suppress(OSError), socket.socket() as sender:
             sender.setblocking(False)
             sender.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, UNTRACKED_MARK)
-            sender.bind(connection.destination)
-            sender.connect_ex(connection.client)
+            sender.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, True)
+            sender.bind((end.peer_address, end.peer_port))
+            sender.connect_ex((end.address, end.port))

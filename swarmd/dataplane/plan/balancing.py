@@ -80,7 +80,16 @@ class EntryNode(Struct, frozen=True):
     @property
     def mark(self) -> int:
         """Return the mark, and routing table, that leads replies back to this node."""
-        return _ZONES_COUNT + self.zone
+        return entry_mark(self.peer.record.ip)
+
+
+def entry_mark(address: IPv4Address) -> int:
+    """Return `EntryNode.mark` of the node that has this address in the ingress network."""
+    return _ZONES_COUNT + _zone(address)
+
+
+def _zone(address: IPv4Address) -> int:
+    return 1 + int(address) % _ZONES_COUNT
 
 
 def listening_address(task: TaskConfig) -> str:
@@ -88,19 +97,13 @@ def listening_address(task: TaskConfig) -> str:
     return str(task.connected[0].address)
 
 
-def virtual_services(
-    overlay: Overlay, former: Iterable[IPv4Address] = ()
-) -> dict[IPv4Address, VirtualService]:
-    """Return the virtual IPs of a network. The ingress network has none that anything uses.
-
-    Those of `former` are included, without backends, until a container has their address.
-    """
+def virtual_services(overlay: Overlay) -> dict[IPv4Address, VirtualService]:
+    """Return the virtual IPs of a network. The ingress network has none that anything uses."""
     found: dict[IPv4Address, VirtualService] = {}
     if overlay.network.ingress:
         return found
-    unused = (address for address in former if address not in overlay.remote)
     recorded = (record.virtual_ip for record in overlay.endpoints)
-    for address in (*unused, *overlay.virtual_ips, *recorded):
+    for address in (*overlay.virtual_ips, *recorded):
         if address is None or address in overlay.local or address == overlay.balancer:
             continue
         subnet = overlay.network.subnet_of(address)
@@ -204,7 +207,7 @@ def entry_nodes(overlay: Overlay) -> list[EntryNode]:
         return []
     tasks = {record.key for record in overlay.endpoints}
     return [
-        EntryNode(peer, 1 + int(address) % _ZONES_COUNT)
+        EntryNode(peer, _zone(address))
         for address, peer in overlay.remote.items()
         if peer.record.is_swarmd and peer.record.key not in tasks
     ]

@@ -35,8 +35,6 @@ class SenderKey(Struct, frozen=True):
     """
 
     key: bytes = b""
-    # Ids of the tasks that began under an earlier version, and know the router by its real MAC.
-    exempt: frozenset[str] = frozenset()
 
     def __repr__(self) -> str:
         return "SenderKey()"
@@ -94,11 +92,10 @@ class FrameRules:
                 for attachment in task.attachments:
                     if attachment.network.id == network.id and attachment.subnet.vni == subnet.vni:
                         macs.add(mac := attachment.effective_mac)
-                        if task.id not in self._key.exempt:
-                            macs.add(secret := self._key.gateway_mac(task.id, network.id))
-                            self._gateway_macs[f'"{device}" . {mac}'] = secret
-                            self._senders[f"{mac} . {secret}"] = router
-                            self._senders[f"{mac} . {router}"] = _NOBODY
+                        macs.add(secret := self._key.gateway_mac(task.id, network.id))
+                        self._gateway_macs[f'"{device}" . {mac}'] = secret
+                        self._senders[f"{mac} . {secret}"] = router
+                        self._senders[f"{mac} . {router}"] = _NOBODY
             self._add_chains(device, router, lost)
             self.hairpins.update(_hairpins(device, subnet, macs))
 
@@ -150,7 +147,7 @@ def ingress_tables(key: SenderKey, overlay: Overlay) -> list[NftTable]:
     secrets = {
         local.attachment.effective_mac: key.gateway_mac(local.task.id, overlay.network.id)
         for local in overlay.local.values()
-        if local.task.id not in key.exempt and local.attachment in local.task.connected
+        if local.attachment in local.task.connected
     }
     check = (
         "ether saddr . ether daddr @proven meta pkttype set host accept",

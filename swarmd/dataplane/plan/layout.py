@@ -75,16 +75,6 @@ class Layout(Struct, frozen=True):
         """Return the host's device below the containers: VXLAN, or for ingress a veth."""
         return f"{self.prefix}{'i' if network.ingress else 'v'}{subnet.vni}"
 
-    def parent(self, network: Network, subnet: Subnet) -> str:
-        """Return the device that the engine is told to put its macvlan interfaces on.
-
-        netavark 1.4 cannot read a VXLAN device, so it is an idle macvlan on that device. The kernel
-        attaches to the device below it.
-        """
-        if network.ingress:
-            return self.lower_device(network, subnet)
-        return f"{self.prefix}p{subnet.vni}"
-
 
 def gateway_device(subnet: Subnet) -> str:
     """Return the router's device that faces the local containers of a subnet."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Container, Iterator
+import socket
+import struct
+from collections.abc import Iterator
 from ipaddress import IPv4Interface
 from typing import Any
 
@@ -23,6 +25,7 @@ from swarmd.dataplane.plan.objects import (
     SecurityAssociation,
     SecurityPolicy,
     StaticRoute,
+    TcpEnd,
     Translation,
 )
 
@@ -41,7 +44,11 @@ _HAIRPIN = re.compile(
     r"pref (\d+) bpf .*handle 0x(\w+) .*bytecode '(.*)'\s+action .*Ingress (Redirect|Mirror)"
 )
 _FLOW = re.compile(r"src=\S+ dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+)")
-_CONNECTION = re.compile(r" (\w+) src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+) .*?src=(\S+)")
+_END = r"src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+)"
+_CONNECTION = re.compile(rf" (\w+) {_END} .*?{_END}(?:.* mark=(\d+))?")
+# An IPv4 address, also mapped into IPv6, and a port. Each word is in the host's byte order.
+_SOCKET_ADDRESS = r"(?:0{16}(?:FFFF0000|0000FFFF))?(\w{8}):(\w{4})"
+_ESTABLISHED_SOCKET = re.compile(rf": {_SOCKET_ADDRESS} {_SOCKET_ADDRESS} 01 ")
 
 
 class HostNetworking(Struct, frozen=True):
@@ -128,12 +135,27 @@ def parse_flows(output: str) -> set[Translation]:
     }
 
 
-def parse_connections(output: str, backends: Container[str]) -> list[Connection]:
-    """Return the connections to `backends` that `conntrack -L -p tcp` lists."""
+def parse_connections(output: str) -> list[Connection]:
+    """Return the connections that `conntrack -L -p tcp` lists."""
+
+    def end(source: str, destination: str, sport: str, dport: str) -> TcpEnd:
+        return TcpEnd(source, int(sport), destination, int(dport))
+
     return [
-        Connection((client, int(sport)), (address, int(dport)), backend, state == "ESTABLISHED")
-        for state, client, address, sport, dport, backend in _CONNECTION.findall(output)
-        if backend in backends
+        Connection(end(*ends[:4]), end(*ends[4:]), state == "ESTABLISHED", int(mark or 0))
+        for state, *ends, mark in _CONNECTION.findall(output)
+    ]
+
+
+def parse_sockets(text: str) -> list[TcpEnd]:
+    """Return the established IPv4 connections in /proc/net/tcp or /proc/net/tcp6."""
+
+    def dotted(word: str) -> str:
+        return socket.inet_ntoa(struct.pack("=I", int(word, 16)))
+
+    return [
+        TcpEnd(dotted(address), int(port, 16), dotted(peer), int(peer_port, 16))
+        for address, port, peer, peer_port in _ESTABLISHED_SOCKET.findall(text)
     ]
 
 

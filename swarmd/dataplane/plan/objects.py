@@ -224,13 +224,22 @@ class Translation(Struct, frozen=True):
     backend: str
 
 
-class Connection(Struct, frozen=True):
-    """A TCP connection that the router has sent on to `backend`. Ends are (address, port)."""
+class TcpEnd(Struct, frozen=True):
+    """A TCP connection as one of its ends sees it."""
 
-    client: tuple[str, int]
-    destination: tuple[str, int]  # as the client named it
-    backend: str
+    address: str
+    port: int
+    peer_address: str
+    peer_port: int
+
+
+class Connection(Struct, frozen=True):
+    """A TCP connection to a virtual IP or a published port, which the router has translated."""
+
+    client: TcpEnd
+    server: TcpEnd
     established: bool
+    mark: int  # `entry_mark` of the swarmd node at which it has entered the mesh, or 0
 
 
 class KernelState(Struct):
@@ -238,6 +247,7 @@ class KernelState(Struct):
 
     host: NamespaceState = field(default_factory=NamespaceState)
     router: NamespaceState = field(default_factory=NamespaceState)
+    lower_devices: list[str] = []  # those of the host that carry containers: see `parents`
     keys: dict[SecurityAssociation, bytes] = {}
     # UDP has no end of a connection, so flows that match none of these must be deleted.
     translations: set[Translation] = set()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from ipaddress import IPv4Address
 
 from swarmd.dataplane.plan import rules
 from swarmd.dataplane.plan.balancing import (
@@ -30,6 +29,7 @@ from swarmd.dataplane.plan.objects import (
     RoutingRule,
     StaticRoute,
 )
+from swarmd.dataplane.plan.parents import parent_of, silent_device_sysctls
 from swarmd.dataplane.plan.topology import Overlay, container_mtu
 from swarmd.dataplane.protocol import (
     ContainerInterface,
@@ -48,6 +48,7 @@ _LOCAL_PRIORITY = 200
 _MAIN_PRIORITY = 32766
 _ROUTER_SYSCTLS = {
     "ipv4/ip_forward": "1",
+    "ipv4/ip_early_demux": "0",  # the response to a probe must pass by the socket that has sent it
     "ipv6/conf/all/disable_ipv6": "1",
     "ipv6/conf/default/disable_ipv6": "1",
     "netfilter/nf_conntrack_tcp_be_liberal": "1",
@@ -62,22 +63,20 @@ _ROUTER_DEVICE_SYSCTLS = {
 }
 
 
-def plan(  # noqa: PLR0913
+def plan(
     layout: Layout,
     node: NodeConfig,
     tasks: Collection[TaskConfig],
     overlays: Sequence[Overlay],
     ports: Mapping[HostPort, Sequence[Target]],
     host: HostNetworking = _PLAIN_HOST,
-    former_virtual_ips: Collection[IPv4Address] = (),
     numbers: Mapping[str, int] | None = None,
     key: SenderKey = _NO_KEY,
 ) -> KernelState:
     """Return the wanted state of the host's namespace and of the router's.
 
     `ports` are those of `published_ports` that no other program uses. `host` has the host's own
-    subnets, and the engine's bridge networks, which overlay containers must not reach. The router
-    goes on answering for `former_virtual_ips`, so that their clients' packets get a reset.
+    subnets, and the engine's bridge networks, which overlay containers must not reach.
     `numbers` are those of `bound_numbers`; without them the kernel is taken to hold none yet.
     """
     state = KernelState()
@@ -92,7 +91,7 @@ def plan(  # noqa: PLR0913
         for subnet in overlay.network.subnets:
             _add_subnet(state, layout, node, overlay, subnet)
         _add_neighbours(state, layout, overlay)
-        services = virtual_services(overlay, former_virtual_ips)
+        services = virtual_services(overlay)
         router_rules.add_virtual_services(overlay, services)
         if overlay.network.ingress:
             state.router.tables |= {table.name: table for table in ingress_tables(key, overlay)}
@@ -124,12 +123,14 @@ def plan(  # noqa: PLR0913
     return state
 
 
-def container_interfaces(layout: Layout, task: TaskConfig) -> tuple[ContainerInterface, ...]:
-    """Return how the engine is to connect a task's container."""
+def container_interfaces(
+    layout: Layout, task: TaskConfig, devices: Mapping[str, Device]
+) -> tuple[ContainerInterface, ...]:
+    """Return how the engine is to connect a task's container, given the host's `devices`."""
     return tuple(
         ContainerInterface(
             network_id=attachment.network.id,
-            parent=layout.parent(attachment.network, subnet),
+            parent=parent_of(layout, layout.lower_device(attachment.network, subnet), devices),
             # Tasks must not reach each other through the ingress network.
             macvlan_mode="private" if attachment.network.ingress else "vepa",
             subnet=subnet.cidr,
@@ -144,11 +145,10 @@ def container_interfaces(layout: Layout, task: TaskConfig) -> tuple[ContainerInt
 
 
 def devices_of(layout: Layout, network: Network) -> list[str]:
-    """Return the names of the devices, in both namespaces, without which a network cannot work."""
+    """Return the names of the devices, in both namespaces, that a network may need."""
     names = [layout.uplink]
     for subnet in network.subnets:
-        last = mesh_device(subnet) if network.ingress else layout.parent(network, subnet)
-        names += [layout.lower_device(network, subnet), gateway_device(subnet), last]
+        names += [layout.lower_device(network, subnet), gateway_device(subnet), mesh_device(subnet)]
     return names
 
 
@@ -197,12 +197,12 @@ def _add_subnet(
         state.router.devices[outward] = Device(outward, f"{in_router} {vxlan}", mtu)
         _add_veth(state, lower, gateway, mtu, mac_of(subnet.gateway))
     else:
-        outward, parent = gateway, layout.parent(network, subnet)
+        outward = gateway
         macvlan = f"link {lower} type macvlan mode"
         state.host.devices[lower] = Device(lower, f"{vxlan} proxy", mtu)
-        state.host.devices[parent] = Device(parent, f"{macvlan} bridge", mtu, up=False)
         # It gets no broadcasts. So while the host's rules are missing, it tells nobody its MAC.
         state.router.devices[gateway] = Device(gateway, f"{in_router} {macvlan} private", mtu)
+    state.lower_devices.append(lower)
     state.router.entries.add(DeviceAddress(gateway, f"{subnet.gateway}/32"))
     state.router.entries.add(StaticRoute(outward, str(subnet.cidr)))
     if overlay.balancer in subnet.cidr:
@@ -245,10 +245,6 @@ def _add_sysctls(state: KernelState, layout: Layout) -> None:
     # For published ports at 127.0.0.1.
     state.host.sysctls[f"ipv4/conf/{layout.uplink}/route_localnet"] = "1"
     state.host.sysctls[f"ipv4/conf/{layout.uplink}/forwarding"] = "1"
-    for device in state.host.devices:
-        state.host.sysctls[f"ipv6/conf/{device}/disable_ipv6"] = "1"
-        if device != layout.uplink:
-            # Not the flag `arp off`, which would silence the VXLAN device's ARP proxy too.
-            state.host.sysctls[f"ipv4/conf/{device}/arp_ignore"] = "8"
-            # The device has no address, so the host accepts no packets from it, even without rules.
-            state.host.sysctls[f"ipv4/conf/{device}/rp_filter"] = "1"
+    state.host.sysctls[f"ipv6/conf/{layout.uplink}/disable_ipv6"] = "1"
+    for device in state.lower_devices:
+        state.host.sysctls |= silent_device_sysctls(device)

@@ -369,6 +369,8 @@ def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> d
         "ct state invalid drop",
         "ct status dnat accept",
         f"oifname {_UPLINK} ip saddr @egress accept",
+        # A task has replied on a connection that this node has ended during an outage.
+        _with("iifname {} meta l4proto 6 reject with tcp reset", _mesh_devices(overlays)),
         "reject with icmp type net-unreachable",
         hook=_hook("filter", "forward", 0, "drop"),
     )

@@ -45,7 +45,7 @@ class Overlay(Struct, frozen=True):
     remote: dict[IPv4Address, RemotePeer]
     endpoints: tuple[EndpointRecord, ...]  # disabled ones too
     virtual_ips: tuple[IPv4Address, ...] = ()  # from the managers: also of services without tasks
-    lost: tuple[IPv4Address, ...] = ()  # unused addresses whose host has failed
+    lost: tuple[IPv4Address, ...] = ()  # unused addresses whose node has been given up
 
     def backends(self) -> Iterable[EndpointRecord]:
         """Return the containers that may get new connections, and whose host is known."""

@@ -197,8 +197,9 @@ def _may_run(task: object) -> bool:
 def _attachments(node: object) -> dict[str, api.AttachedNode]:
     if not isinstance(node, api.Node):
         return {}
+    down = node.status.state == api.NodeStatus.State.DOWN
     return {
-        attachment.network.id: api.AttachedNode(host=node.status.addr, address=address)
+        attachment.network.id: api.AttachedNode(host=node.status.addr, address=address, down=down)
         for attachment in node.attachments
         for text in attachment.addresses
         if "." in (address := text.partition("/")[0])

@@ -65,6 +65,10 @@ class Dialect(Struct, frozen=True):
         """Return the driver options for the engine network of an overlay."""
         return {"parent": parent, "macvlan_mode": mode}
 
+    async def macvlan_parent(self, calls: JsonClient, network: Json) -> str:
+        """Return the parent device of a macvlan network, which is an entry of `GET /networks`."""
+        return str((network.get("Options") or {}).get("parent", ""))
+
     def macvlan_pool(self, subnet: str, gateway: str) -> dict[str, str]:
         """Return the entry of `IPAM.Config` for the engine network of an overlay.
 
@@ -148,6 +152,11 @@ class PodmanDialect(Dialect, frozen=True):
         return {"parent": parent, "mode": mode} | (
             {"metric": "200"} if self.release >= (5,) else {}
         )
+
+    async def macvlan_parent(self, calls: JsonClient, network: Json) -> str:
+        """Ask Podman's own API, because the compatible one does not tell."""
+        found = await calls.get(f"/v4.0.0/libpod/networks/{segment(network['Name'])}/json")
+        return str(found.get("network_interface", ""))
 
     def macvlan_pool(self, subnet: str, gateway: str) -> dict[str, str]:
         """Return the entry without a range."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -46,8 +46,6 @@ class Endpoints:
         self.wanted: dict[str, TaskConfig] = {}
         self.exposed: dict[str, tuple[str, ...]] = {}
         """The exposed ports of running containers, such as "80/tcp", by the task's id."""
-        self.broken: Mapping[str, str] = {}
-        """Why a task's container has lost a network for good, by the task's id."""
         self.on_change: Callable[[str], None] = lambda task_id: None
         """Called for a task that is broken, or that reached the network service late."""
         self._applied: dict[str, tuple[TaskConfig, TaskResult]] = {}
@@ -78,11 +76,10 @@ class Endpoints:
         ports = info["Config"].get("ExposedPorts") if info["State"].get("Running") else None
         self.exposed[task_id] = tuple(ports or ())
 
-    def note_broken(self, reasons: Mapping[str, str]) -> None:
-        """Take `DataplaneStatus.broken_tasks`, and call `on_change` for each of them."""
-        self.broken = reasons
-        for task_id in reasons:
-            self.on_change(task_id)
+    async def missing_parents(self, names: Collection[str]) -> set[str]:
+        """Return those of these parent devices that are gone for good. Raises `Unavailable`."""
+        usable = (await self._client.status()).parents if names else None
+        return set() if usable is None else set(names) - usable
 
     async def require(self, config: TaskConfig) -> TaskResult:
         """Add or change a task and wait until that is in force. Raises `TaskFailed`."""
@@ -93,7 +90,7 @@ class Endpoints:
             while True:
                 synced = self._synced
                 try:
-                    await self._send(config.id)
+                    await self._send(config.id, always=True)  # its devices may be new
                 except Unavailable as error:
                     if why := self.why_unusable():
                         raise TaskFailed(why) from error
@@ -170,7 +167,7 @@ class Endpoints:
         except InvalidArgument as error:
             log.warning("task %s is not in its networks: %s", task_id, error.message)
 
-    async def _send(self, task_id: str) -> None:
+    async def _send(self, task_id: str, *, always: bool = False) -> None:
         async with self._locks.setdefault(task_id, asyncio.Lock()):
             config = self.wanted.get(task_id)
             if config is None:
@@ -178,6 +175,8 @@ class Endpoints:
                 await self._client.delete_task(task_id)
             elif task_id not in self._applied or self._applied[task_id][0] != config:
                 self._applied.pop(task_id, None)  # unknown if the call fails
+                self._applied[task_id] = (config, await self._client.put_task(config))
+            elif always:
                 self._applied[task_id] = (config, await self._client.put_task(config))
             if self.wanted.get(task_id) == config:
                 self._unsent.discard(task_id)

@@ -10,16 +10,18 @@ import json
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from http import HTTPStatus
 
-from swarmd.cluster.model.networks import original_of
+from msgspec import Struct
+
+from swarmd.cluster.model.networks import OVERLAY_PREFIX, original_of, with_swarm_names
 from swarmd.dataplane.protocol import TaskConfig, TaskResult
 from swarmd.transport.http.errors import HTTPError, Unreachable
 from swarmd.transport.http.jsonclient import segment
 from swarmd.worker.engine.client import EngineConnector
-from swarmd.worker.engine.container import task_of
+from swarmd.worker.engine.ownership import task_by_name
 from swarmd.worker.networks.endpoints import Endpoints
 from swarmd.worker.networks.networks import Json, LocalEndpoint, overlay_endpoints
 
@@ -32,6 +34,14 @@ ADDRESS_RETRY_SECONDS = 0.5
 _SUBNET_TAKEN = ("overlaps", "failed to allocate gateway", "already used")
 # Engine 28 and newer put other words before this. A busy host port has "address" in lower case.
 _ADDRESS_TAKEN = ("Address already in use", "is already allocated to container")
+
+
+class BrokenContainer(Struct, frozen=True):
+    """A running container that has lost its interface in an overlay network."""
+
+    name: str
+    task_id: str  # empty if it is no task
+    reason: str
 
 
 class EngineNetworks:
@@ -58,33 +68,51 @@ class EngineNetworks:
         self, config: TaskConfig, result: TaskResult
     ) -> list[LocalEndpoint]:
         """Return a container's endpoints in the engine networks of its overlays."""
-        existing = {network["Name"]: network for network in await self._list()}
-        endpoints = overlay_endpoints(config, result, await self._engine.dialect(), existing)
-        for endpoint in endpoints:
-            options = existing.get(endpoint.name, {}).get("Options") or {}
-            if "bridge" in (options.get("macvlan_mode"), options.get("mode")):
-                log.warning(
-                    "containers in %s can forge ARP, because an earlier version has created that "
-                    "network on this node: drain the node once to have it created again",
-                    endpoint.name,
+        return overlay_endpoints(config, result, await self._engine.dialect())
+
+    async def broken_containers(self) -> dict[str, BrokenContainer]:
+        """Return by id the containers that run in a network whose parent device is gone.
+
+        Raises `Unavailable` if the network service does not respond.
+        """
+        async with self._lock:
+            # The engine is asked first: a parent exists before its network, and never comes back.
+            networks = [network for network in await self._list() if _is_overlay(network)]
+            parents = {network["Name"]: await self._parent(network) for network in networks}
+            missing = await self._endpoints.missing_parents(parents.values())
+            return {
+                user["Id"]: BrokenContainer(
+                    (user.get("Names") or [user["Id"]])[0].lstrip("/"),
+                    task_by_name(user),
+                    "the container has lost its interface in the network "
+                    f"{with_swarm_names(name)}, because the device {parent} was deleted",
                 )
-        return endpoints
+                for name, parent in parents.items()
+                if parent in missing
+                for user in filter(_is_running, await self._users(name))
+            }
 
     async def ensure(self, endpoints: Sequence[LocalEndpoint]) -> dict[str, str]:
-        """Create those of the networks that the engine lacks. Returns their ids by name."""
-        requests = {
-            endpoint.name: endpoint.create for endpoint in endpoints if endpoint.create is not None
-        }
-        if not requests:
+        """Create the networks that the engine lacks, and replace those on a former parent device.
+
+        Returns their ids by name.
+        """
+        wanted = [(endpoint, endpoint.create) for endpoint in endpoints if endpoint.create]
+        if not wanted:
             return {}
+        ids = {}
         async with self._lock:
-            known = {network["Name"]: network["Id"] for network in await self._list()}
-            if requests.keys() - known.keys():
+            known = {network["Name"]: network for network in await self._list()}
+            if any(endpoint.name not in known for endpoint, _ in wanted):
                 await self._remove_unused()  # a removed network's subnet may be given out again
-            for name, request in requests.items():
-                if name not in known:
-                    known[name] = await self._create(request)
-        return {name: known[name] for name in requests}
+            for endpoint, request in wanted:
+                if (network := known.get(endpoint.name)) is None:
+                    ids[endpoint.name] = await self._create(request)
+                elif await self._is_outdated(network, endpoint):
+                    ids[endpoint.name] = await self._replace(request)
+                else:
+                    ids[endpoint.name] = network["Id"]
+        return ids
 
     async def connect(self, info: Json, endpoints: Sequence[LocalEndpoint]) -> None:
         """Put the container, whose inspection is `info`, in these networks at these addresses."""
@@ -95,7 +123,8 @@ class EngineNetworks:
             if endpoint.name in present:
                 if _is_current(found or {}, endpoint, ids.get(endpoint.name, "")):
                     continue
-                await self.disconnect(info["Id"], endpoint.name)
+                with suppress(HTTPError):  # replacing the network may have done it
+                    await self.disconnect(info["Id"], endpoint.name)
             elif endpoint.create is None and endpoint.name == info["HostConfig"].get("NetworkMode"):
                 continue  # Podman lists `bridge` and `host` under other names, or not at all
             await self.with_first_network(info, partial(self.add, info["Id"], endpoint))
@@ -113,10 +142,9 @@ class EngineNetworks:
     async def start(
         self, info: Json, endpoints: Sequence[LocalEndpoint], start: Callable[[], Awaitable[object]]
     ) -> None:
-        """Connect a container and call `start`. Retries after temporary failures."""
+        """Connect a container and call `start`. Waits while its address is still in use."""
         deadline = asyncio.get_running_loop().time() + ADDRESS_TIMEOUT_SECONDS
         overlays = [endpoint for endpoint in endpoints if endpoint.interface is not None]
-        renewed = False
         with self.pinned(endpoints):
             while True:
                 await self.connect(info, endpoints)
@@ -124,12 +152,9 @@ class EngineNetworks:
                     await self.with_first_network(info, start)
                 except HTTPError as error:
                     late = asyncio.get_running_loop().time() > deadline
-                    if overlays and not renewed and _is_stale(error):
-                        renewed = await self._remove_stale(overlays, error)
-                    elif overlays and not late and _is_address_taken(error):
-                        await asyncio.sleep(ADDRESS_RETRY_SECONDS)
-                    else:
+                    if late or not (overlays and _is_address_taken(error)):
                         raise
+                    await asyncio.sleep(ADDRESS_RETRY_SECONDS)
                     info = await self._calls().get(f"/containers/{segment(info['Id'])}/json")
                 else:
                     return
@@ -164,20 +189,11 @@ class EngineNetworks:
             name = network["Name"]
             if self._is_wanted(name):
                 continue
-            users = await self._calls().get(
-                "/containers/json", all=True, filters={"network": [name]}
-            )
+            users = await self._users(name)
             # Ended containers do not hold an overlay network, whose subnet another one may get.
-            if _is_overlay(network):
-                holders = [
-                    container
-                    for container in users or []
-                    if container["State"] not in ("exited", "created")
-                ]
-            else:
-                holders = users
-            if not holders and not self._is_wanted(name):
-                await self._remove(name, users or [])
+            is_held = any(map(_is_running, users)) if _is_overlay(network) else bool(users)
+            if not is_held and not self._is_wanted(name):
+                await self._remove(name, users)
 
     def _is_wanted(self, name: str) -> bool:
         _, network_id = original_of(name) or ("", "")
@@ -191,7 +207,7 @@ class EngineNetworks:
         try:
             if users and (await self._engine.dialect()).ended_containers_hold_networks:
                 for container in users:
-                    if task_of(container.get("Labels") or {}):
+                    if task_by_name(container):
                         await self.disconnect(container["Id"], name)
             await self._calls().delete(f"/networks/{segment(name)}")
         except Unreachable:
@@ -200,18 +216,50 @@ class EngineNetworks:
             if error.status != HTTPStatus.NOT_FOUND:
                 log.warning("the unused network %s cannot be removed: %s", name, error.message)
 
-    async def _remove_stale(self, overlays: Sequence[LocalEndpoint], error: HTTPError) -> bool:
-        """Remove networks that the engine lists but cannot use: it started before their devices."""
-        log.info("recreating the engine's networks: %s", error.message)
-        async with self._lock:
-            for endpoint in overlays:
-                path = f"/networks/{segment(endpoint.name)}"
+    async def _is_outdated(self, network: Json, endpoint: LocalEndpoint) -> bool:
+        """Whether a network is on a former parent device, and no container still works in it."""
+        if endpoint.interface is None:
+            return False
+        parent = await self._parent(network)
+        if parent == endpoint.interface.parent:
+            return False
+        is_used = any(map(_is_running, await self._users(endpoint.name)))
+        return not is_used or bool(await self._endpoints.missing_parents([parent]))
+
+    async def _replace(self, request: Json) -> str:
+        """Create a network anew. Tasks that ran in it fail, and other containers move along."""
+        name = request["Name"]
+        log.info("moving the engine network %s to its new device", name)
+        holders = await self._users(name)
+        if not (await self._engine.dialect()).ended_containers_hold_networks:
+            holders = list(filter(_is_running, holders))
+        moving = {}
+        try:
+            for holder in holders:
+                id, task_id = holder["Id"], task_by_name(holder)
+                # It may be gone by now. Podman disconnects it, but reports the missing interface.
+                with suppress(HTTPError):
+                    if not task_id:
+                        info = await self._calls().get(f"/containers/{segment(id)}/json")
+                        moving[id] = _endpoint_in(info, name)
+                    await self.disconnect(id, name)
+                if task_id:
+                    self._endpoints.on_change(task_id)
+            await self._calls().delete(f"/networks/{segment(name)}")
+            return await self._create(request)
+        finally:
+            for container_id, endpoint in moving.items():
                 try:
-                    if not (await self._calls().get(path)).get("Containers"):
-                        await self._calls().delete(path)
-                except HTTPError as failure:  # another task was quicker
-                    log.debug("%s: %s", endpoint.name, failure.message)
-        return True
+                    await self.add(container_id, endpoint)
+                except HTTPError as error:
+                    log.warning("container %s is no longer in %s: %s", container_id, name, error)
+
+    async def _parent(self, network: Json) -> str:
+        return await (await self._engine.dialect()).macvlan_parent(self._calls(), network)
+
+    async def _users(self, name: str) -> list[Json]:
+        filters = {"network": [name]}
+        return await self._calls().get("/containers/json", all=True, filters=filters) or []
 
     async def _post(self, path: str, body: Json) -> None:
         """Send a request, and ignore a successful response's body: Podman's "OK" is not JSON."""
@@ -244,18 +292,34 @@ class EngineNetworks:
 
 def _is_overlay(network: Json) -> bool:
     """True for the engine network of an overlay, and for the request that creates one."""
-    configured = (network.get("ConfigFrom") or {}).get("Network")
-    pools = (network.get("IPAM") or {}).get("Config")
-    return network.get("Driver") == "macvlan" and bool(pools) and not configured
+    return network.get("Driver") == "macvlan" and network["Name"].startswith(OVERLAY_PREFIX)
+
+
+def _is_running(listed: Json) -> bool:
+    return listed["State"] not in ("exited", "created")
+
+
+def _endpoint_in(info: Json, name: str) -> LocalEndpoint:
+    """Return what connects an inspected container to the network `name` as it is now."""
+    found = (info["NetworkSettings"].get("Networks") or {}).get(name) or {}
+    kept = ("Aliases", "Links", "MacAddress", "DriverOpts", "GwPriority")
+    settings = {key: found[key] for key in kept if found.get(key)}
+    if address := _address(found):
+        settings["IPAMConfig"] = {"IPv4Address": address}
+    return LocalEndpoint(name, settings=settings)
+
+
+def _address(found: Json) -> str:
+    """Return the address of an endpoint. Podman tells it only while the container runs."""
+    return (found.get("IPAMConfig") or {}).get("IPv4Address") or found.get("IPAddress") or ""
 
 
 def _is_current(found: Json, wanted: LocalEndpoint, network_id: str) -> bool:
     """True if a container's endpoint is as wanted, and not in a former network of this name."""
     if wanted.interface is None:
         return True
-    address = (found.get("IPAMConfig") or {}).get("IPv4Address") or found.get("IPAddress")
     same_network = (found.get("NetworkID") or "") in ("", network_id, wanted.name)
-    return same_network and (not address or address == str(wanted.interface.address))
+    return same_network and _address(found) == str(wanted.interface.address)
 
 
 def _is_address_taken(error: HTTPError) -> bool:
@@ -265,7 +329,3 @@ def _is_address_taken(error: HTTPError) -> bool:
 def _lacks_first_network(info: Json, error: HTTPError) -> bool:
     is_ours = original_of(info["HostConfig"].get("NetworkMode") or "") is not None
     return is_ours and "network matching network mode" in error.message
-
-
-def _is_stale(error: HTTPError) -> bool:
-    return "network" in error.message and "not found" in error.message

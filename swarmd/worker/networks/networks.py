@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -50,12 +50,11 @@ def node_endpoints(networks: Iterable[api.Network]) -> list[LocalEndpoint]:
 
 
 def overlay_endpoints(
-    config: TaskConfig, result: TaskResult, dialect: Dialect, existing: Collection[str] = ()
+    config: TaskConfig, result: TaskResult, dialect: Dialect
 ) -> list[LocalEndpoint]:
     """Return the endpoints in macvlan networks on the devices that the network service made.
 
     They are not `Internal`, whatever the overlay network is: some engines would forward no names.
-    `existing` names the engine's networks: one from before `OVERLAY_PREFIX` stays in use.
     """
     found, embedded_dns = [], dialect.has_embedded_dns
     for attachment, interface in zip(config.connected, result.interfaces, strict=True):
@@ -65,7 +64,7 @@ def overlay_endpoints(
         pool = dialect.macvlan_pool(str(interface.subnet), str(interface.gateway))
         name = engine_name(network.name, network.id, number)
         request: Json = {
-            "Name": name if name in existing else OVERLAY_PREFIX + name,
+            "Name": OVERLAY_PREFIX + name,
             "CheckDuplicate": True,
             "Driver": "macvlan",
             "Options": dialect.macvlan_options(interface.parent, interface.macvlan_mode),

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from msgspec.structs import replace
 
 from swarmd import api
+from swarmd.base.errors import SwarmError
 from swarmd.cluster.model.extensions import stop_delay
 from swarmd.cluster.model.networks import is_overlay, is_predefined
 from swarmd.dataplane.dns.resolvconf import ResolvConf
@@ -22,7 +23,7 @@ from swarmd.worker.engine.client import EngineConnector
 from swarmd.worker.networks.attachments import ContainerAttacher
 from swarmd.worker.networks.dns import ContainerDns, redirect_script
 from swarmd.worker.networks.endpoints import Endpoints
-from swarmd.worker.networks.enginenetworks import EngineNetworks
+from swarmd.worker.networks.enginenetworks import BrokenContainer, EngineNetworks
 from swarmd.worker.networks.networks import (
     Json,
     LocalEndpoint,
@@ -36,6 +37,7 @@ from swarmd.worker.networks.standalone import copies_of
 log = logging.getLogger(__name__)
 
 RUNNING = api.TaskState.RUNNING
+WATCH_INTERVAL_SECONDS = 2.0
 
 
 class TaskNetworks:
@@ -48,6 +50,7 @@ class TaskNetworks:
         self._engine = engine
         self.endpoints = endpoints
         self.engine_networks = EngineNetworks(engine, endpoints)
+        self._broken: dict[str, BrokenContainer] = {}  # by the container's id
         self.dns = ContainerDns(engine)
         self.attachments = ContainerAttacher(engine, endpoints, self.engine_networks, self.dns)
 
@@ -130,8 +133,8 @@ class TaskNetworks:
             if ending or (seen is not None and seen.phase is Phase.ENDED):
                 await self.release(task.id)
             return seen
-        if not ending and (reason := self.endpoints.broken.get(task.id)):
-            raise TaskFailed(reason)
+        if not ending and seen.id in self._broken:
+            raise TaskFailed(self._broken[seen.id].reason)
         known = self.endpoints.wanted.get(task.id)
         draining = known is not None and known.state is TaskState.DRAINING
         if not (ending or draining or seen.health is Health.UNHEALTHY):
@@ -139,9 +142,30 @@ class TaskNetworks:
             await self.endpoints.update(await self._config(task, await spec(), state, seen.id))
         return replace(seen, ports=port_status(self.endpoints.host_ports(task.id)))
 
+    async def watch_parents(self, parents: Callable[[], frozenset[str] | None]) -> None:
+        """Fail the tasks that have lost an interface, until cancelled.
+
+        `parents` returns the latest `DataplaneStatus.parents`. The engine is asked only when they
+        change, and while a container is broken.
+        """
+        compared, self._broken = None, {}
+        while True:
+            if (current := parents()) is not None and (current != compared or self._broken):
+                try:
+                    self._broken = await self.engine_networks.broken_containers()
+                    compared = current
+                except (HTTPError, SwarmError) as error:
+                    log.debug("engine networks cannot be compared with their devices: %s", error)
+                for container in self._broken.values():
+                    if container.task_id:
+                        self.endpoints.on_change(container.task_id)
+            await asyncio.sleep(WATCH_INTERVAL_SECONDS)
+
     def warnings(self) -> list[str]:
         """Return what an operator should know about the names and ports of containers."""
-        return [self.dns.warning, *self.attachments.warnings.values()]
+        plain = (container for container in self._broken.values() if not container.task_id)
+        broken = (f"{container.name} must be restarted: {container.reason}" for container in plain)
+        return [self.dns.warning, *self.attachments.warnings.values(), *broken]
 
     async def drain(self, task: api.Task) -> None:
         """Take a task out of service, and return when its stop delay is over."""

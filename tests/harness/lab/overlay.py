@@ -198,6 +198,26 @@ class Lab(ExitStack):
         """Kill the network service of a host (SIGKILL)."""
         os.kill(self.network_services(host)[0], signal.SIGKILL)
 
+    def power_off(self, name: str) -> None:
+        """End all processes of a host, and forget what is in its memory."""
+        node, engine, host = self.nodes[name], self.engines[name], self.lan.host(name)
+        node.kill()
+        engine.kill()
+        host.kill_all()
+        if isinstance(engine, Podman):
+            host.run(["umount", "-l", *engine.RUN_DIRECTORIES])
+        script = f"""
+            grep -oE '({engine.root}|{node.root})[^ ]*' /proc/mounts | sort -r |
+                xargs -rn1 umount -l
+            rm -rf {engine.root}/exec {engine.root}/pid {node.root}/run
+            rm -rf {engine.root}/tmp  # by which Podman notices a reboot
+            for link in $(ip -br link | cut -d' ' -f1 | cut -d@ -f1 | grep -vxE 'lo|eth0'); do
+                ip link delete $link
+            done
+            nft flush ruleset; conntrack -F
+        """
+        host.run(["sh", "-c", script], check=False)
+
     def wait_running(
         self, service: str, count: int = 1, timeout: float = 90
     ) -> list[dict[str, Any]]:

@@ -28,10 +28,13 @@ network_config_dir = "{root}/networks"
 class Podman(Engine):
     """One Podman service with its own storage and socket. Stock docker clients can use it."""
 
+    RUN_DIRECTORIES = ("/run/containers", "/run/runc")
+
     def launch(self) -> None:
-        """Start the service, with a directory of this host's own for the state of its networks."""
+        """Start the service, with directories of this host's own for networks and containers."""
         private = "mountpoint -q $0 || mount --mkdir -t tmpfs tmpfs $0"
-        self.host.run(["sh", "-c", private, "/run/containers"])
+        for directory in self.RUN_DIRECTORIES:
+            self.host.run(["sh", "-c", private, directory])
         super().launch()
 
     def run_health_check(self, container: str) -> None:

@@ -115,7 +115,7 @@ def test_container_is_in_the_ingress_network_only_for_lack_of_another() -> None:
         ((ingress, front), [("front", "vepa")]),
         ((ingress,), [("ingress", "private")]),
     ):
-        interfaces = container_interfaces(LAYOUT, task("t", *attachments))
+        interfaces = container_interfaces(LAYOUT, task("t", *attachments), {})
         assert [(i.network_id, i.macvlan_mode) for i in interfaces] == expected
 
 

@@ -12,7 +12,7 @@ import pytest
 from swarmd import api
 from swarmd.base.clock import ManualClock
 from swarmd.base.limits import CHUNK_BYTES_MAX
-from swarmd.cluster.store import Object, Store, Transaction
+from swarmd.cluster.store import Object, Store, Transaction, edit
 from swarmd.dataplane import protocol
 from swarmd.dataplane.server import REQUEST_SIZE_MAX_BYTES
 from swarmd.manager.services.allocated import NODES_PER_NETWORK_MAX, AllocatedNetworks
@@ -151,6 +151,10 @@ def test_a_node_is_told_of_other_nodes_and_of_the_ports_of_old_tasks() -> None:
         assert await told() == (2, [], [8080])
         await committer.update(lambda tx: tx.delete(api.Task, task.id))
         assert await told() == (2, [], [])
+        silent = edit(store.view().get(api.Node, "n1"))
+        silent.status.state = api.NodeStatus.State.DOWN
+        await committer.update(lambda tx: tx.update(silent))
+        assert [listed.down for listed in (await anext(stream)).networks[0].nodes] == [False, True]
         await committer.update(lambda tx: tx.delete(api.Node, "n1"))
         assert await told() == (1, [], [])
         await create(*map(node, range(1, NODES_PER_NETWORK_MAX + 1)))

@@ -24,23 +24,20 @@ SUBNET = protocol.Subnet(IPv4Network("10.0.1.0/24"), IPv4Address("10.0.1.1"), 40
 IFNAME = "com.docker.network.endpoint.ifname"
 
 
-def endpoint(*existing: str) -> LocalEndpoint:
+def endpoint() -> LocalEndpoint:
     address = IPv4Address("10.0.1.5")
     attachment = protocol.Attachment(protocol.Network(ID, "a", (SUBNET,)), address)
     config = protocol.TaskConfig("t1", protocol.TaskState.PREPARED, "web.1", (attachment,))
     interface = protocol.ContainerInterface(
         ID, "parent", "bridge", SUBNET.cidr, SUBNET.gateway, 1450, address, MAC
     )
-    [found] = overlay_endpoints(
-        config, protocol.TaskResult((interface,)), Dialect((1, 51)), existing
-    )
+    [found] = overlay_endpoints(config, protocol.TaskResult((interface,)), Dialect((1, 51)))
     return found
 
 
-def test_an_overlay_sorts_last_unless_an_earlier_version_has_made_it() -> None:
+def test_an_overlay_sorts_last() -> None:
     assert endpoint().name > "zoo_default"
     assert original_of(endpoint().name) == ("a", ID)
-    assert endpoint(engine_name("a", ID)).name == engine_name("a", ID)
 
 
 @pytest.mark.parametrize(
