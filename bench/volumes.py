@@ -1,92 +1,102 @@
-"""`swarmctl volume move` against `tar` through a pipe between the same two hosts.
+"""How long `swarmctl volume move` keeps a service down, and what the move costs.
 
-    python -m bench.volumes [--rounds 3] [--megabytes 1000] [--megabits 0]
+    python -m bench.volumes [--rounds 3] [--megabytes 1000] [--megabits 0] [--against COMMIT]
 
-Needs root and a stock dockerd. The leader is a third host. The column "engine" is `tar` into a TCP
-connection without encryption, and `sync` at the other end, as a move flushes its copy too. The
-hosts share this machine's processors; `--megabits` limits what each of them can send.
+Needs root and a stock dockerd. The leader is a third host. When the task is told to stop, 1 % of
+the pages in each file change. The downtime lasts from its exit to the start of the next task. The
+column "engine" is the swarmd of `--against`, since Docker has no moves. The hosts share this
+machine's processors and its page cache; `--megabits` limits what each of them can send.
 """
 
 from __future__ import annotations
 
 import os
-import socket
-import subprocess
+import random
 import sys
+import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from bench.figures import Figures, Target
 from bench.managers import cpu_seconds, peak_bytes, rss_bytes
 from bench.program import Options, reported, require_managers, status
+from tests.harness.history import export_commit
 from tests.harness.lab.lan import wait_until
 from tests.harness.lab.overlay import Lab
-from tests.harness.lab.volumes import ctl, directory_of
+from tests.harness.lab.process import ROOT
+from tests.harness.lab.volumes import ctl, directory_of, node_from
+from tests.harness.trees import describe
 
-FILE_BYTES = 4 * 10**6
-
-
-def tar_seconds(lab: Lab, source: str, target: str) -> float:
-    """Return how long it takes to copy the volume `data` with `tar`, and remove the copy."""
-    origin, copy = directory_of(lab, source, "data"), lab.engines[target].root / "copy"
-    copy.mkdir()
-    with lab.lan.host(target).inside():
-        server = socket.create_server((lab.nodes[target].ip, 0))
-    with lab.lan.host(source).inside():
-        sender = socket.create_connection(server.getsockname())
-    with server, server.accept()[0] as receiver:
-        begun = time.perf_counter()
-        command = ["tar", "-xf-", "-C", str(copy)]
-        with subprocess.Popen(command, stdin=receiver.fileno()) as extract, sender:
-            subprocess.run(["tar", "-cf-", "-C", origin, "."], stdout=sender.fileno(), check=True)
-        os.sync()
-        seconds = time.perf_counter() - begun
-    assert extract.returncode == 0 and _bytes_in(copy) == _bytes_in(origin)
-    subprocess.run(["rm", "-r", copy], check=True)
-    return seconds
+PAGE_BYTES, FILE_PAGES = 8000, 500
+# The task ends only when the files have changed, and its own notes measure the downtime.
+TASK = """
+cd /data; rm -f stopping changed; cat /proc/uptime >next; mv next started
+trap 'rm started; touch stopping; until [ -e changed ]; do sleep 0.05; done
+      cat /proc/uptime >stopped; exit' TERM
+sleep 9999 & wait
+"""
 
 
-def _bytes_in(directory: Path) -> int:
-    return sum(path.stat().st_size for path in directory.iterdir())
+def change_pages(volume: Path) -> None:
+    """Wait until the task is stopping, and then rewrite 1 % of each file."""
+    wait_until("the task is stopping", (volume / "stopping").exists, 3600)
+    for path in (volume / "files").iterdir():
+        with path.open("r+b") as file:
+            for page in random.sample(range(FILE_PAGES), FILE_PAGES // 100):
+                os.pwrite(file.fileno(), os.urandom(PAGE_BYTES), page * PAGE_BYTES)
+        os.utime(path, (whole := int(time.time()), whole))  # Version 0.2.0 drops fractions.
+    os.utime(volume / "files", (0, 0))
+    os.sync()
+    (volume / "changed").touch()
 
 
-def measure(lab: Lab, results: Figures, rounds: int, megabytes: int, megabits: int) -> None:
-    """Start the swarm in `lab`, and add all figures to `results`."""
+def start(lab: Lab, tree: Path, megabytes: int, megabits: int) -> None:
+    """Start a swarm from the sources in `tree`, with a service whose volume is on the host a."""
     lab.start_engines("m", "a", "b")
-    daemons = [lab.node("m", manager=True), lab.node("a"), lab.node("b")]
-    for daemon in daemons if megabits else ():
-        limit = ("tbf", "rate", f"{megabits}mbit", "burst", "1mb", "latency", "50ms")
-        daemon.run(["tc", "qdisc", "add", "dev", "eth0", "root", *limit])
-    lab.service("db", "--mount=src=data,dst=/data", on="a", script="exec sleep 9999")
-    lab.wait_running("db")
-    ctl(lab, "service", "rm", "db")  # The binding stays, and no time goes into stopping a task.
-    wait_until("the task is gone", lambda: not lab.get("/tasks"), 60)
-    for number in range(megabytes * 10**6 // FILE_BYTES):
-        (directory_of(lab, "a", "data") / str(number)).write_bytes(os.urandom(FILE_BYTES))
-    took = results.of(f"a move of {megabytes} MB", "s", Target("ratio", "<=", 2))
+    for host in "mab":
+        daemon = node_from(lab, host, tree)
+        if megabits:
+            limit = ("tbf", "rate", f"{megabits}mbit", "burst", "1mb", "latency", "50ms")
+            daemon.run(["tc", "qdisc", "add", "dev", "eth0", "root", *limit])
+        if host == "a":
+            options = ("--constraint=node.role==worker", "--stop-grace-period=5m")
+            lab.service("db", "--mount=src=data,dst=/data", *options, script=TASK)
+            lab.wait_running("db")
+    (files := directory_of(lab, "a", "data") / "files").mkdir()
+    for number in range(megabytes * 10**6 // (PAGE_BYTES * FILE_PAGES)):
+        (files / str(number)).write_bytes(os.urandom(PAGE_BYTES * FILE_PAGES))
+
+
+def measure(lab: Lab, results: Figures, column: str, rounds: int, megabytes: int) -> None:
+    """Move the volume to and fro, and add all figures to a column of `results`."""
+    down = results.of(f"downtime with {megabytes} MB", "s", Target("ratio", "<=", 0.2))
+    daemons = lab.nodes.values()
     before = [rss_bytes(daemon.pid) for daemon in daemons]
     for number in range(rounds):
         source, target = ("b", "a") if number % 2 else ("a", "b")
         os.sync()
-        took.add("engine", tar_seconds(lab, source, target))
-        processes = {
-            "the leader": lab.manager,
-            "the source's swarmd": lab.nodes[source],
-            "the source's engine": lab.engines[source],
-            "the target's swarmd": lab.nodes[target],
-            "the target's engine": lab.engines[target],
-        }
-        used = {name: cpu_seconds(process.pid) for name, process in processes.items()}
+        old, used = directory_of(lab, source, "data"), sum(cpu_seconds(d.pid) for d in daemons)
         begun = time.perf_counter()
-        ctl(lab, "volume", "move", "data", target)
-        took.add("swarmd", time.perf_counter() - begun)
-        for name, process in processes.items():
-            per_gigabyte = (cpu_seconds(process.pid) - used[name]) * 1000 / megabytes
-            results.of(f"processor time of {name}", "s/GB").add("swarmd", per_gigabyte)
+        with ThreadPoolExecutor() as pool:
+            changing = pool.submit(change_pages, old)
+            try:
+                ctl(lab, "volume", "move", "data", target)
+            finally:
+                (old / "stopping").touch()
+            changing.result()
+        results.of("the whole move", "s").add(column, time.perf_counter() - begun)
+        used = sum(cpu_seconds(daemon.pid) for daemon in daemons) - used
+        results.of("processor time of the daemons", "s/GB").add(column, used * 1000 / megabytes)
+        new = directory_of(lab, target, "data")
+        wait_until("the next task runs", (new / "started").exists, 120)
+        started, stopped = (float((new / n).read_text().split()[0]) for n in ("started", "stopped"))
+        down.add(column, started - stopped)
+        assert describe(new / "files") == describe(old / "files")
         ctl(lab, "volume", "rm", "--force", f"--node={source}", "data")
     grown = max(peak_bytes(daemon.pid) - old for daemon, old in zip(daemons, before, strict=True))
     results.of("the most that a daemon grew", "MB", Target("ours", "<=", 50)).add(
-        "swarmd", grown / 1e6
+        column, grown / 1e6
     )
 
 
@@ -96,12 +106,18 @@ def main() -> int:
     parser.add_rounds(3)
     parser.add_argument("--megabytes", type=int, default=1000)
     parser.add_argument("--megabits", type=int, default=0, help="per second; 0 for no limit")
+    parser.add_argument("--against", default="f5634629", help="a commit; by default version 0.2.0")
     options = parser.parse_args()
     require_managers("bench.volumes")
     rounds, megabytes = (2, 100) if options.quick else (options.rounds, options.megabytes)
     results = Figures()
-    with reported(results, options.json), Lab() as lab:
-        measure(lab, results, rounds, megabytes, options.megabits)
+    with reported(results, options.json), tempfile.TemporaryDirectory() as former:
+        if reason := export_commit(options.against, Path(former)):
+            parser.error(reason)
+        for column, tree in (("swarmd", ROOT), ("engine", Path(former))):
+            with Lab() as lab:
+                start(lab, tree, megabytes, options.megabits)
+                measure(lab, results, column, rounds, megabytes)
     return status(results, options.quick)
 
 

@@ -24,7 +24,7 @@ from swarmctl.output import echo, is_terminal, warn
 from swarmctl.polling import poll
 from swarmctl.progress import ProgressLines
 from swarmctl.prompt import confirmed
-from swarmd.base.tarstream import TarError, TarParser
+from swarmd.base.tarstream import FAILURE, TarError, TarParser
 from swarmd.gocompat.units import size_text
 
 Json = dict[str, Any]
@@ -39,6 +39,8 @@ _CANNOT_BE_CANCELLED = (
 )
 _PHASES = {
     "checking": "checking the nodes",
+    "precopying": "copying while the tasks run",
+    "copying": "copying the changes",
     "stopping": "stopping the tasks",
     "binding": "changing the binding",
     "discarding": "removing the unfinished copy",
@@ -54,7 +56,7 @@ _node = partial(click.option, metavar="NODE", shell_complete=complete_from(node_
 @_volume
 @pass_client
 def export(client: Client, name: str, node: str | None, output: str | None) -> None:
-    """Write the files of a volume as a tar archive, with owners, modes, links and times."""
+    """Write the files of a volume as a tar archive, with owners, links, ACLs and attributes."""
     if not output and is_terminal(sys.stdout):
         raise CliError("an archive is not written to a terminal: use --output, or redirect it")
     with _destination(output) as file:
@@ -66,7 +68,13 @@ def export(client: Client, name: str, node: str | None, output: str | None) -> N
                 f"WARNING: {printable(', '.join(writers))} can write to {name} during the export, "
                 "so the files may be inconsistent. Scale a database to 0 first"
             )
+        _warn_left_out(json.loads(response.headers.get("Swarmd-Volume-Left-Out", "[]")))
         _save(response, file, name)
+
+
+def _warn_left_out(names: list[str] | None) -> None:
+    if names:
+        warn("\n  ".join(["WARNING: swarmd does not copy the following:", *map(printable, names)]))
 
 
 @contextmanager
@@ -92,17 +100,20 @@ def _destination(output: str | None) -> Iterator[IO[bytes]]:
 
 
 def _save(response: Response, file: IO[bytes], name: str) -> None:
-    parser = TarParser()
+    parser, chunk = TarParser(), b""
     try:
-        for chunk in response.chunks():
-            for _ in parser.feed(chunk):
-                pass
+        for following in response.chunks():  # The last chunk may be an error instead of data.
+            parser.feed(chunk)
             file.write(chunk)
+            chunk = following
+        parser.feed(chunk)
+        file.write(chunk)
         parser.finish()
     except (ConnectError, TarError) as error:
+        _, has_reason, text = chunk.rpartition(FAILURE)
+        reason = printable(text[:1000].decode(errors="replace")) if has_reason else error
         raise CliError(
-            f"the export of {name} was interrupted, and the archive is unusable ({error}). The "
-            "log of this manager may have the reason"
+            f"the export of {name} was interrupted, and the archive is unusable: {reason}"
         ) from None
     finally:
         if not parser.is_complete and not parser.data_left:
@@ -114,20 +125,22 @@ def _save(response: Response, file: IO[bytes], name: str) -> None:
 @click.command("import", cls=Command)
 @click.option("--input", "-i", "path", metavar="FILE", help="Read from a file instead of STDIN.")
 @_node("--node", help="Create the volume on this node (default: the bound one, or this manager).")
+@click.option("--replace", is_flag=True, help="Replace the data of an existing volume.")
 @_volume
 @pass_client
-def import_(client: Client, name: str, node: str | None, path: str | None) -> None:
+def import_(client: Client, name: str, node: str | None, path: str | None, replace: bool) -> None:
     """Create a volume from a tar archive, and bind it to its node.
 
-    An existing volume is never overwritten.
+    With --replace, the old data stays until the new data is complete. No task may use the volume.
     """
     if not path and is_terminal(sys.stdin):
         raise CliError("an archive is not read from a terminal: use --input, or redirect it")
-    query = {"node": own_node(client, node or "")}
+    query = {"node": own_node(client, node or "")} | ({"replace": "1"} if replace else {})
     with only_swarmd("import a volume"):
         reply = client.upload_stream(
             f"{path_of(_KIND, name)}/import", _read_chunks(path), query
         ).json()
+    _warn_left_out(reply.get("LeftOut"))
     echo(printable(f"Volume {name} is imported, and bound to node {reply['Hostname']}."))
 
 
@@ -185,7 +198,7 @@ def rm(client: Client, name: str, node: str | None, force: bool) -> None:
 def move(
     client: Client, name: str, node: str, source: str | None, detach: bool, quiet: bool
 ) -> None:
-    """Move a volume to another node. Its tasks stop meanwhile, and then start there.
+    """Move a volume to another node. Its tasks stop only while the last changes are copied.
 
     Volumes that a service mounts together move together. The old copies stay until you remove them.
     """
@@ -223,8 +236,8 @@ def _follow(client: Client, id: str, command: str, quiet: bool) -> list[str]:
         state.update(client.get(f"/swarmd/transfers/{id}").json())
         phase, total = state["Phase"], state["TotalBytes"]
         text = _PHASES.get(phase, str(phase))
-        if phase in ("copying", "verifying"):
-            text += f" {size_text(min(state['Bytes'], total))} of {size_text(total)}"
+        if phase in ("precopying", "copying"):  # What is sent is compressed.
+            text += f" ({size_text(total)} in all, {size_text(state['Bytes'])} sent)"
         if state["Paused"]:
             text = "waiting for a swarmd manager to lead"
         if text != shown[0]:
@@ -239,6 +252,7 @@ def _follow(client: Client, id: str, command: str, quiet: bool) -> list[str]:
         raise CliError(
             f"{error}\nNo task waits for the move now. You can repeat it, also to another node."
         )
+    _warn_left_out(state.get("LeftOut"))
     for name in state["Volumes"]:
         text = f"Volume {name} is on node {state['To']}. Its old copy stays until you run"
         echo(printable(f"{text} `swarmctl volume rm {name} --node {source}`."))

@@ -25,7 +25,7 @@ CACHE = ROOT / ".run/chaos"
 # The hosts reach no mirror, so this has all that the package and its build depend on.
 _DEBIAN_PACKAGES = (
     "systemd-sysv,dbus,ca-certificates,curl,openssl,procps,docker.io,docker-cli,docker-compose,"
-    "conntrack,iproute2,nftables,rsync,debhelper,python3-venv"
+    "attr,conntrack,iproute2,nftables,rsync,debhelper,python3-venv"
 )
 _PACKAGE_SOURCES = ("debian", "pyproject.toml", "requirements", "swarmctl", "swarmd")
 _BUILD = """

@@ -172,6 +172,25 @@ def _move(swarm: Swarm, target: str, options: str = "") -> None:
         swarm.database_host = host
 
 
+def _import(swarm: Swarm, archive: str) -> None:
+    """Replace the stopped database's files with an export of them, which may be cut short."""
+    host, replace = swarm.manager(), "swarmctl volume import --replace shop_data"
+    export = "swarmctl volume export shop_data 2>&1 >/tmp/data.tar"
+    try:
+        swarm.ctl("service scale shop_db=0")
+        swarm.run(
+            host,
+            # An export warns while the task is still stopping.
+            f"while {export} | grep 'can write'; do :; done\n"
+            + {
+                "whole": f"{replace} </tmp/data.tar",
+                "cut": f"head -c 9M /tmp/data.tar | {replace} 2>&1 | grep incomplete",
+            }[archive],
+        )
+    finally:
+        swarm.ctl("service scale --detach shop_db=1")
+
+
 def _drain(swarm: Swarm, host: str, option: str) -> None:
     if option == "move-volumes" and host == swarm.database_host:
         _remove_old_copy(swarm, _others(host)[0])
@@ -295,6 +314,7 @@ EVENTS = {
     "drain": Event(_drain, (HOST, ("move-volumes", "leave-waiting"))),
     "move": Event(_move, (_TARGET,)),
     "start-move": Event(lambda swarm, target: _move(swarm, target, "--detach"), (_TARGET,)),
+    "import": Event(_import, (("whole", "cut"),), is_planned=True),
     "promote": Event(_promote),
     "demote": Event(_demote, (HOST,)),
     "rejoin": Event(_rejoin, (HOST, ("manager", "worker")), is_planned=True),

@@ -16,6 +16,7 @@ def archive_of(*members: Member, format: int = tarfile.PAX_FORMAT) -> bytes:
         for name, kind, text in members:
             info, data = tarfile.TarInfo(name), text.encode() if kind == REGTYPE else b""
             info.type, info.size, info.uid, info.gid = kind, len(data), 7, 8
+            info.devmajor = info.devminor = int(kind in (BLKTYPE, CHRTYPE))  # 0:0 is no device
             info.linkname = "" if kind == REGTYPE else text
             tar.addfile(info, io.BytesIO(data))
     return buffer.getvalue()

@@ -12,7 +12,8 @@ import pytest
 from tests.harness.lab.compose import require_compose
 from tests.harness.lab.engines import require_engine, wait_until
 from tests.harness.lab.overlay import PROGRAMS, Lab
-from tests.harness.lab.volumes import SAMPLE, ctl, describe, directory_of, volumes_on
+from tests.harness.lab.volumes import SAMPLE, ctl, directory_of, unreadable, volumes_on
+from tests.harness.trees import describe
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 
@@ -133,7 +134,7 @@ def test_volume_is_imported_moved_exported_and_removed(lab: Lab, tmp_path: Path)
     files, archive, exported = tmp_path / "files", tmp_path / "in.tar", tmp_path / "out.tar"
     files.mkdir()
     subprocess.run(["sh", "-ec", SAMPLE], cwd=files, check=True)
-    subprocess.run(["tar", "-cf", archive, "-C", files, "."], check=True)
+    subprocess.run(["tar", "--acls", "--xattrs", "-cf", archive, "-C", files, "."], check=True)
     wanted = describe(files)
 
     (tmp_path / "cut.tar").write_bytes(archive.read_bytes()[:400_000])
@@ -159,8 +160,50 @@ def test_volume_is_imported_moved_exported_and_removed(lab: Lab, tmp_path: Path)
 
     assert "can write to pg" in ctl(lab, "volume", "export", f"-o{exported}", "pg").stderr
     (tmp_path / "out").mkdir()
-    subprocess.run(["tar", "-xf", exported, "-C", tmp_path / "out"], check=True)
+    subprocess.run(
+        ["tar", "--acls", "--xattrs", "-xf", exported, "-C", tmp_path / "out"], check=True
+    )
     assert describe(tmp_path / "out") == wanted
     for engine in lab.engines.values():
         left = engine.docker("ps", "-a").stdout + engine.docker("images").stdout
         assert "swarmd-volume-helper" not in left
+
+
+def start_with_rows(lab: Lab, name: str) -> Path:
+    """Start a service on w whose volume has the file `table/rows`, and return the directory."""
+    ctl(lab, "node", "update", "--availability=pause", "m")
+    lab.service(name, f"--mount=src={name},dst=/data", script="exec sleep 600")
+    lab.wait_running(name)
+    ctl(lab, "node", "update", "--availability=active", "m")
+    lab.inside("w", name, "mkdir /data/table; seq 100000 >/data/table/rows; cp /data/*/rows /data")
+    return directory_of(lab, "w", name)
+
+
+def test_directory_that_cannot_be_read_fails_export_and_move(lab: Lab, tmp_path: Path) -> None:
+    files = start_with_rows(lab, "bad")
+    container = lab.container("w", "bad")
+    with unreadable(lab, "w", files / "table"):
+        for words in (("export", f"-o{tmp_path}/bad.tar", "bad"), ("move", "bad", "m")):
+            failed = ctl(lab, "volume", *words, check=False)
+            assert failed.returncode == 1 and "table" in failed.stderr, failed.stderr
+    assert not any(tmp_path.iterdir()) and "bad" not in volumes_on(lab, "m")
+    assert lab.container("w", "bad") == container
+
+
+def test_replace_keeps_the_old_data_until_the_new_is_complete(lab: Lab, tmp_path: Path) -> None:
+    files, whole, cut = start_with_rows(lab, "kept"), tmp_path / "whole.tar", tmp_path / "cut.tar"
+    ctl(lab, "volume", "export", f"-o{whole}", "kept")
+    cut.write_bytes(whole.read_bytes()[:700_000])
+    saved = describe(files)
+    (files / "later").write_text("row")
+    latest, replace = describe(files), ("volume", "import", "--replace", "kept")
+    ctl(lab, "service", "scale", "-d", "kept=0")
+    assert "use --replace" in ctl(lab, "volume", "import", f"-i{whole}", "kept", check=False).stderr
+    assert "incomplete" in ctl(lab, *replace, f"-i{cut}", check=False).stderr
+    assert describe(files) == latest
+    ctl(lab, *replace, f"-i{whole}")
+    ctl(lab, "service", "scale", "-d", "kept=1")
+    lab.wait_running("kept")
+    assert (
+        describe(files) == saved and lab.inside("w", "kept", "ls /data").stdout == "rows\ntable\n"
+    )

@@ -1,4 +1,4 @@
-"""The data of volumes on three real nodes: PostgreSQL's rows, killed moves and hostile archives.
+"""The data of volumes on three real nodes: PostgreSQL's rows, killed moves, and users over TLS.
 
 Needs Debian's package postgresql. For Debian 13, use `ALSO=postgresql scripts/debian.sh trixie`.
 """
@@ -16,14 +16,15 @@ from tarfile import REGTYPE
 
 import pytest
 
-from tests.harness.archives import archive_of, hostile_archives
+from tests.harness.archives import archive_of
 from tests.harness.lab.engines import require_engine, wait_until
 from tests.harness.lab.images import POSTGRES, import_postgres, require_postgres
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.quorum import wait_leader
 from tests.harness.lab.swarmds import Swarmd
-from tests.harness.lab.volumes import ctl, describe, directory_of, swarmctl, volumes_on
+from tests.harness.lab.volumes import ctl, directory_of, swarmctl, volumes_on
 from tests.harness.lab.workstation import Workstation
+from tests.harness.trees import describe
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(900)]
 
@@ -170,14 +171,14 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
-def create(lab: Lab, name: str, host: str, megabytes: int, *options: str) -> dict[str, object]:
+def create(lab: Lab, name: str, host: str, megabytes: int, *options: str) -> list[str]:
     """Start a service whose volume on `host` has random data. Returns what is in the volume."""
     lab.engines[host].docker("volume", "create", name)
     (directory_of(lab, host, name) / "file").write_bytes(os.urandom(megabytes << 20))
     wait_until("it is reported", lambda: name in ctl(lab, "volume", "ls", "-q").stdout, 60, 1)
     lab.service(name, f"--mount=src={name},dst=/data", *options, script="exec sleep 9999")
     assert host_of(lab, name)[0] == host
-    return dict(describe(directory_of(lab, host, name)))
+    return describe(directory_of(lab, host, name))
 
 
 @pytest.mark.parametrize("victim", ["client", "source", "target", "leader"])
@@ -196,13 +197,16 @@ def test_move_survives_a_kill_while_it_copies(lab: Lab, victim: str) -> None:
         daemon.kill()
         daemon.start()
 
-    host, _ = host_of(lab, name)
+    host, _ = host_of(lab, name)  # The task may still be running while its volume is copied.
     print(f"after the kill of the {victim}, the data is on {host}; the target was {target}")
     assert describe(directory_of(lab, host, name)) == wanted
     if host != target:
         wait_until(
             "the move can be repeated",
-            lambda: not ctl(lab, "volume", "move", name, target, check=False).returncode,
+            lambda: (
+                not ctl(lab, "volume", "move", name, target, check=False).returncode
+                or host_of(lab, name)[0] == target
+            ),
             90,
         )
     assert host_of(lab, name)[0] == target
@@ -222,26 +226,15 @@ def test_move_to_a_full_disk_fails_and_can_be_repeated(lab: Lab) -> None:
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as move:
             assert move.stdout is not None
             next(line for line in move.stdout if b"stopping the tasks" in line)
-            host.run(["mount", "-o", "remount,size=5m", disk])
-            assert b"no space left on device" in move.stdout.read()
+            (directory_of(lab, "b", "full") / "more").write_bytes(os.urandom(40 << 20))
+            wanted = describe(directory_of(lab, "b", "full"))
+            assert b"No space left on device" in move.stdout.read()
         assert move.returncode == 1 and "full" not in volumes_on(lab, "c")
     finally:
         host.run(["umount", "--lazy", disk])
     assert host_of(lab, "full")[0] == "b"
     ctl(lab, "volume", "move", "full", "c")
     assert host_of(lab, "full")[0] == "c" and describe(directory_of(lab, "c", "full")) == wanted
-
-
-def test_hostile_archives_write_nothing(lab: Lab, tmp_path: Path) -> None:
-    (outside := tmp_path / "outside").mkdir()
-    (outside / "victim").write_text("good")
-    before = describe(outside)
-    for case, data in hostile_archives(str(outside)).items():
-        (tmp_path / "evil.tar").write_bytes(data)
-        words = ("volume", "import", "--node=b", f"-i{tmp_path}/evil.tar", "evil")
-        error = ctl(lab, *words, check=False).stderr
-        assert "outside of the volume" in error or "it is a device" in error, (case, error)
-        assert describe(outside) == before and "evil" not in volumes_on(lab, "b"), case
 
 
 def test_killed_client_of_an_import_leaves_no_volume(lab: Lab) -> None:

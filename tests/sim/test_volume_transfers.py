@@ -14,6 +14,7 @@ from swarmd.base.errors import FailedPrecondition, NotFound, PermissionDenied, S
 from swarmd.cluster.controllers.volumes import transfers
 from swarmd.cluster.model.transfers import TRANSFERS, TRANSITIONS, Phase
 from swarmd.cluster.scheduler.bindings import Bindings
+from swarmd.manager.agentbroker.operations import IDLE_TIMEOUT_SECONDS
 from swarmd.manager.agentbroker.transfers import SIZES_TIMEOUT_SECONDS
 from tests.harness.services.serviceinvariants import Broken
 from tests.harness.services.simtransfers import VOLUMES, TransferSwarm, play
@@ -67,7 +68,7 @@ def test_move_survives_a_fault(fault: str, phase: Phase) -> None:
     check_fault(fault, phase, 1)
 
 
-@pytest.mark.parametrize("phase", [Phase.COPYING, Phase.VERIFYING, Phase.BINDING])
+@pytest.mark.parametrize("phase", [Phase.PRECOPYING, Phase.COPYING, Phase.BINDING])
 def test_move_fails_when_its_silent_target_is_down(phase: Phase) -> None:
     """After a power cut, the streams to a node look open."""
 
@@ -77,7 +78,7 @@ def test_move_fails_when_its_silent_target_is_down(phase: Phase) -> None:
         await asyncio.sleep(10)
         with pytest.raises(FailedPrecondition, match=r"to node n1: .* the node is down or removed"):
             await world.move("n2")
-        assert world.running() == []
+        assert world.running() == ["n0", "n0"] * (phase is Phase.PRECOPYING)
         await world.swarm.lose(world.swarm.workers["n1"])
         async with asyncio.timeout(5):
             assert (await world.reaches(id)).error == "node n1 is down"
@@ -146,6 +147,46 @@ def test_import_binds_a_whole_volume_or_leaves_nothing(fault: str) -> None:
                 await world.client().client_stream("VolumeControl/ImportVolume", inputs())
         await asyncio.sleep(30)
         assert len(world.running()) == 3 and not world.disks["n2"].unfinished
+
+    play(script)
+
+
+def test_move_outlasts_a_checksum_that_takes_long() -> None:
+    async def script(world: TransferSwarm) -> None:
+        await world.reaches(id := await world.move("n1"), Phase.COPYING)
+        world.disks["n1"].hangs = True
+        await asyncio.sleep(2 * IDLE_TIMEOUT_SECONDS)
+        assert (await world.reaches(id, Phase.COPYING)).interruptions == 0
+
+    play(script)
+
+
+def test_replacing_import_takes_the_place_of_a_lost_node() -> None:
+    async def script(world: TransferSwarm) -> None:
+        async def upload(*pieces: bytes, replaces: bool = True) -> None:
+            async def inputs() -> AsyncIterator[api.VolumeInput]:
+                operation = api.VolumeOperation(volume="own", node_id="n2", replaces=replaces)
+                yield api.VolumeInput(operation=operation)
+                for piece in pieces:
+                    yield api.VolumeInput(data=piece)
+
+            await world.client().client_stream("VolumeControl/ImportVolume", inputs())
+
+        await world.create("app", "own")
+        assert sorted(world.running()) == ["n0", "n0", "n1"]
+        with pytest.raises(FailedPrecondition, match=r"in use by app\.1"):
+            await upload(b"\7", b"")
+        await world.swarm.lose(world.swarm.workers["n1"])
+        with pytest.raises(FailedPrecondition, match="use --replace"):
+            await upload(b"\7", b"", replaces=False)
+        with pytest.raises(FailedPrecondition, match="client was lost"):
+            await upload(b"\7")
+        await asyncio.sleep(30)
+        assert "n2" not in world.running()
+        world.latest["own"] = b"\7"
+        await upload(b"\7", b"")
+        await asyncio.sleep(30)
+        assert "n2" in world.running() and "own" in world.disks["n1"].volumes
 
     play(script)
 

@@ -692,6 +692,8 @@ async def test_data_of_a_volume_needs_a_shell_in_its_service(swarm: Swarm, verb:
     await swarm.update(deployer, spec)
     assert (await deployer.call("POST", path)).status == 501, "the leader was asked"
     check_refused(await other.call("POST", path), "role:admin")
+    if verb == "import":
+        check_refused(await deployer.call("POST", f"{path}?replace=1"), "role:admin")
 
 
 async def test_versions_belong_to_their_first_name(swarm: Swarm) -> None:

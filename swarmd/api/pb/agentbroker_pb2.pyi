@@ -168,22 +168,24 @@ class TaskStats(_message.Message):
     def __init__(self, task_id: _Optional[str] = ..., name: _Optional[str] = ..., service_id: _Optional[str] = ..., usage: _Optional[_Union[Usage, _Mapping]] = ..., limits: _Optional[_Union[Usage, _Mapping]] = ...) -> None: ...
 
 class VolumeOperation(_message.Message):
-    __slots__ = ("action", "node_id", "volume", "transfer_id", "labels", "stack")
+    __slots__ = ("action", "node_id", "volume", "transfer_id", "labels", "stack", "is_final", "replaces")
     class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         LIST: _ClassVar[VolumeOperation.Action]
         INSPECT: _ClassVar[VolumeOperation.Action]
-        READ: _ClassVar[VolumeOperation.Action]
-        WRITE: _ClassVar[VolumeOperation.Action]
-        VERIFY: _ClassVar[VolumeOperation.Action]
+        EXPORT: _ClassVar[VolumeOperation.Action]
+        IMPORT: _ClassVar[VolumeOperation.Action]
+        SEND: _ClassVar[VolumeOperation.Action]
+        RECEIVE: _ClassVar[VolumeOperation.Action]
         KEEP: _ClassVar[VolumeOperation.Action]
         DISCARD: _ClassVar[VolumeOperation.Action]
         REMOVE: _ClassVar[VolumeOperation.Action]
     LIST: VolumeOperation.Action
     INSPECT: VolumeOperation.Action
-    READ: VolumeOperation.Action
-    WRITE: VolumeOperation.Action
-    VERIFY: VolumeOperation.Action
+    EXPORT: VolumeOperation.Action
+    IMPORT: VolumeOperation.Action
+    SEND: VolumeOperation.Action
+    RECEIVE: VolumeOperation.Action
     KEEP: VolumeOperation.Action
     DISCARD: VolumeOperation.Action
     REMOVE: VolumeOperation.Action
@@ -200,13 +202,17 @@ class VolumeOperation(_message.Message):
     TRANSFER_ID_FIELD_NUMBER: _ClassVar[int]
     LABELS_FIELD_NUMBER: _ClassVar[int]
     STACK_FIELD_NUMBER: _ClassVar[int]
+    IS_FINAL_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
     action: VolumeOperation.Action
     node_id: str
     volume: str
     transfer_id: str
     labels: _containers.ScalarMap[str, str]
     stack: str
-    def __init__(self, action: _Optional[_Union[VolumeOperation.Action, str]] = ..., node_id: _Optional[str] = ..., volume: _Optional[str] = ..., transfer_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., stack: _Optional[str] = ...) -> None: ...
+    is_final: bool
+    replaces: bool
+    def __init__(self, action: _Optional[_Union[VolumeOperation.Action, str]] = ..., node_id: _Optional[str] = ..., volume: _Optional[str] = ..., transfer_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., stack: _Optional[str] = ..., is_final: _Optional[bool] = ..., replaces: _Optional[bool] = ...) -> None: ...
 
 class AcceptVolumeOperationRequest(_message.Message):
     __slots__ = ("operation_id",)
@@ -223,23 +229,23 @@ class VolumeInput(_message.Message):
     def __init__(self, operation: _Optional[_Union[VolumeOperation, _Mapping]] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class VolumeOutput(_message.Message):
-    __slots__ = ("operation_id", "info", "data", "verified_bytes", "done", "error")
+    __slots__ = ("operation_id", "info", "data", "is_busy", "done", "error")
     OPERATION_ID_FIELD_NUMBER: _ClassVar[int]
     INFO_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
-    VERIFIED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    IS_BUSY_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     operation_id: str
     info: VolumeFacts
     data: bytes
-    verified_bytes: int
+    is_busy: bool
     done: bool
     error: str
-    def __init__(self, operation_id: _Optional[str] = ..., info: _Optional[_Union[VolumeFacts, _Mapping]] = ..., data: _Optional[bytes] = ..., verified_bytes: _Optional[int] = ..., done: _Optional[bool] = ..., error: _Optional[str] = ...) -> None: ...
+    def __init__(self, operation_id: _Optional[str] = ..., info: _Optional[_Union[VolumeFacts, _Mapping]] = ..., data: _Optional[bytes] = ..., is_busy: _Optional[bool] = ..., done: _Optional[bool] = ..., error: _Optional[str] = ...) -> None: ...
 
 class VolumeFacts(_message.Message):
-    __slots__ = ("sizes", "free_bytes", "labels", "has_options", "writers")
+    __slots__ = ("sizes", "free_bytes", "labels", "has_options", "writers", "left_out")
     class SizesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -259,12 +265,14 @@ class VolumeFacts(_message.Message):
     LABELS_FIELD_NUMBER: _ClassVar[int]
     HAS_OPTIONS_FIELD_NUMBER: _ClassVar[int]
     WRITERS_FIELD_NUMBER: _ClassVar[int]
+    LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
     sizes: _containers.ScalarMap[str, int]
     free_bytes: int
     labels: _containers.ScalarMap[str, str]
     has_options: bool
     writers: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, sizes: _Optional[_Mapping[str, int]] = ..., free_bytes: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., has_options: _Optional[bool] = ..., writers: _Optional[_Iterable[str]] = ...) -> None: ...
+    left_out: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, sizes: _Optional[_Mapping[str, int]] = ..., free_bytes: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., has_options: _Optional[bool] = ..., writers: _Optional[_Iterable[str]] = ..., left_out: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PublishVolumeOutputResponse(_message.Message):
     __slots__ = ()
@@ -312,7 +320,9 @@ class MoveVolumeRequest(_message.Message):
     def __init__(self, volume: _Optional[str] = ..., source_id: _Optional[str] = ..., target_id: _Optional[str] = ...) -> None: ...
 
 class TransferResponse(_message.Message):
-    __slots__ = ("transfer_id",)
+    __slots__ = ("transfer_id", "left_out")
     TRANSFER_ID_FIELD_NUMBER: _ClassVar[int]
+    LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
     transfer_id: str
-    def __init__(self, transfer_id: _Optional[str] = ...) -> None: ...
+    left_out: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, transfer_id: _Optional[str] = ..., left_out: _Optional[_Iterable[str]] = ...) -> None: ...

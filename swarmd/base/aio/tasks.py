@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
@@ -112,6 +112,20 @@ async def race(work: Coroutine[Any, Any, T], stop: asyncio.Event) -> T | None:
         waiter = tasks.spawn(stop.wait(), "race-stop")
         await asyncio.wait({task, waiter}, return_when=asyncio.FIRST_COMPLETED)
         return task.result() if task.done() else None
+
+
+async def alongside(
+    work: Sequence[Coroutine[Any, Any, object]],
+    background: Sequence[Coroutine[Any, Any, object]] = (),
+) -> None:
+    """Run all coroutines until those of `work` are done. The first error is raised as it is."""
+    try:
+        async with Tasks() as tasks:
+            for other in background:
+                tasks.spawn(other, "background")
+            await asyncio.wait([tasks.spawn(part, "work") for part in work])
+    except ExceptionGroup as failures:
+        raise first_of(failures) from None
 
 
 async def uninterrupted(work: Coroutine[Any, Any, T], grace_seconds: float) -> T:

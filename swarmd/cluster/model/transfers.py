@@ -6,7 +6,7 @@ nodes. See docs/design/volume-transfers.md.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from enum import Enum, auto
 
 import msgspec
@@ -18,19 +18,25 @@ from swarmd.cluster.model.resourcekind import Reader, ResourceKind
 TRANSFER_LABEL = "swarmd.transfer"
 # The maximum bytes of data in one message. The whole message then stays below 256 KiB.
 CHUNK_BYTES = 240 << 10
+# How many of the things that a transfer leaves out are named.
+LEFT_OUT_MAX = 10
 
 
 class Phase(Enum):
     """How far a transfer is. Before DONE, the binding and the source are unchanged."""
 
     CHECKING = "checking"  # The nodes are asked for sizes, free space and other copies.
+    PRECOPYING = "precopying"  # A move copies the files while their tasks still run.
     STOPPING = "stopping"  # The tasks that have the volumes stop.
-    COPYING = "copying"
-    VERIFYING = "verifying"  # The target reads its copies again, and flushes them to disk.
+    COPYING = "copying"  # A move copies the difference, and an import extracts its archive.
     BINDING = "binding"  # The target is told to keep its copies.
     DISCARDING = "discarding"  # After a failure, the target is told to remove them.
     DONE = "done"
     FAILED = "failed"
+
+    @classmethod
+    def _missing_(cls, value: object) -> Phase | None:
+        return cls.COPYING if value == "verifying" else None  # a phase of version 0.2.0
 
 
 class TransferEvent(Enum):
@@ -42,14 +48,14 @@ class TransferEvent(Enum):
 
 
 _P, _E = Phase, TransferEvent
-_AFTER_STOP = {_E.INTERRUPTED: _P.STOPPING, _E.FAILED: _P.DISCARDING}
+_WITH_COPY = {_E.INTERRUPTED: _P.PRECOPYING, _E.FAILED: _P.DISCARDING}
 
 TRANSITIONS: dict[Phase, dict[TransferEvent, Phase]] = {
-    _P.CHECKING: {_E.COMPLETED: _P.STOPPING, _E.INTERRUPTED: _P.CHECKING, _E.FAILED: _P.FAILED},
+    _P.CHECKING: {_E.COMPLETED: _P.PRECOPYING, _E.INTERRUPTED: _P.CHECKING, _E.FAILED: _P.FAILED},
+    _P.PRECOPYING: {_E.COMPLETED: _P.STOPPING, **_WITH_COPY},
     _P.STOPPING: {_E.COMPLETED: _P.COPYING, _E.FAILED: _P.DISCARDING},
-    _P.COPYING: {_E.COMPLETED: _P.VERIFYING, **_AFTER_STOP},
-    _P.VERIFYING: {_E.COMPLETED: _P.BINDING, **_AFTER_STOP},
-    _P.BINDING: {_E.COMPLETED: _P.DONE, **_AFTER_STOP},
+    _P.COPYING: {_E.COMPLETED: _P.BINDING, **_WITH_COPY},
+    _P.BINDING: {_E.COMPLETED: _P.DONE, **_WITH_COPY},
     _P.DISCARDING: dict.fromkeys(_E, _P.FAILED),
 }
 
@@ -58,7 +64,8 @@ class Transfer(Struct, frozen=True):
     """A move of the volumes that services mount together, or the import of one volume.
 
     `source_id` is empty for an import. `target_ids` are the nodes that may get the volumes, the
-    best first; after CHECKING there is one. The counts of bytes are for display only.
+    best first; after CHECKING there is one. An import that `replaces` may find data in its volume.
+    The counts of bytes and `left_out` are for display only.
     """
 
     id: str
@@ -70,6 +77,8 @@ class Transfer(Struct, frozen=True):
     total_bytes: int = 0
     done_bytes: int = 0
     error: str = ""
+    replaces: bool = False
+    left_out: tuple[str, ...] = ()
 
     @property
     def has_ended(self) -> bool:
@@ -77,9 +86,15 @@ class Transfer(Struct, frozen=True):
         return self.phase not in TRANSITIONS
 
     @property
+    def can_succeed(self) -> bool:
+        """True until the transfer is done, or has met a failure."""
+        return not self.has_ended and self.phase is not Phase.DISCARDING
+
+    @property
     def holds_tasks(self) -> bool:
         """True while tasks must not start with the volumes."""
-        return not self.has_ended and self.phase is not Phase.DISCARDING
+        is_early_move = self.source_id and self.phase in (Phase.CHECKING, Phase.PRECOPYING)
+        return self.can_succeed and not is_early_move
 
 
 TRANSFERS = ResourceKind(
@@ -98,3 +113,9 @@ def lock_reason(view: Reader, volumes: Collection[str]) -> str:
             verb = "moved" if transfer.source_id else "imported"
             return f"volume {min(common)} is being {verb}. The task starts when that has ended"
     return ""
+
+
+def abridged(left_out: Iterable[str]) -> tuple[str, ...]:
+    """Return what nodes have left out, short enough for the store or for an HTTP header."""
+    names = tuple(dict.fromkeys(name[:300] for name in left_out))
+    return names if len(names) <= LEFT_OUT_MAX else (*names[:LEFT_OUT_MAX], "and more")

@@ -17,12 +17,13 @@ from multidict import CIMultiDict
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, SwarmError, Unimplemented
 from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.base.tarstream import FAILURE
 from swarmd.cluster.access.policy import ADMIN, Need, owns
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.access.profile import stack_of
 from swarmd.cluster.controllers.volumes import volumes
 from swarmd.cluster.model.names import node_name
-from swarmd.cluster.model.transfers import CHUNK_BYTES, TRANSFERS
+from swarmd.cluster.model.transfers import CHUNK_BYTES, TRANSFERS, abridged
 from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.scheduler.mounts import bound_volumes, concurrency
 from swarmd.engineapi.authorization import Forbidden, require_deployable
@@ -36,6 +37,7 @@ from swarmd.transport.rpc.streams import as_generator
 log = logging.getLogger(__name__)
 
 WRITERS_HEADER = "Swarmd-Volume-Writers"
+LEFT_OUT_HEADER = "Swarmd-Volume-Left-Out"
 WRITERS_MAX = 10
 STOCK_LEADER = (
     "this needs a leader that runs this version of swarmd, and the leader is a Docker Engine or an "
@@ -50,11 +52,12 @@ async def export_volume(context: Context, call: RestCall) -> web.StreamResponse:
     request = api.VolumeCopyRequest(volume=call.ident, node_id=node.id, stack=stack)
     async with aclosing(as_generator(context.control().export_volume(request))) as outputs:
         with _explained():
-            writers = (await anext(outputs, api.VolumeOutput())).info.writers[:WRITERS_MAX]
+            info = (await anext(outputs, api.VolumeOutput())).info
             first = await anext(outputs, api.VolumeOutput())
         headers = CIMultiDict(call.replies.common)
         headers["Content-Type"] = "application/x-tar"
-        headers[WRITERS_HEADER] = json.dumps([name[:200] for name in writers])
+        headers[WRITERS_HEADER] = json.dumps([name[:200] for name in info.writers[:WRITERS_MAX]])
+        headers[LEFT_OUT_HEADER] = json.dumps(abridged(info.left_out))
         response = web.StreamResponse(headers=headers)
         await response.prepare(call.request)
         try:
@@ -63,8 +66,9 @@ async def export_volume(context: Context, call: RestCall) -> web.StreamResponse:
                 await response.write(output.data)
         except SwarmError as error:
             log.warning("the export of volume %s was interrupted: %s", call.ident, error.message)
+            await response.write(FAILURE + error.message.encode())
             if (transport := call.request.transport) is not None:
-                transport.abort()
+                transport.close()
             raise ConnectionResetError from error
     await response.write_eof()
     return response
@@ -73,19 +77,27 @@ async def export_volume(context: Context, call: RestCall) -> web.StreamResponse:
 async def import_volume(context: Context, call: RestCall) -> web.StreamResponse:
     """Create a volume from the archive in the body, and bind it.
 
-    Its node is `?node=`, the one to which it is bound already, or this one.
+    Its node is `?node=`, the one to which it is bound already, or this one. With `?replace=1`, an
+    admin replaces the volume's data.
     """
     call.subject, control = Subject("volume", name=call.ident), context.control()
     stack = await _require_shell(context, call, "")
+    replaces = call.query.get("replace") in ("1", "true")
+    if replaces and call.principal.role is not Role.ADMIN:
+        raise Forbidden(call, [Need(ADMIN, f"--replace deletes the data of volume {call.ident}")])
     copies = context.backend.read(lambda view: Bindings(view).get(call.ident).copies)
+    if len(copies) > 1 and not call.query.get("node"):
+        raise HTTPError(409, f"volume {call.ident} is bound to several nodes: choose with --node")
     default = copies[0].node_id if copies else context.backend.local().node_id
     reference = call.query.get("node") or default
     node = await find(control, NODE, reference, strict=True)
-    call.audit.detail = f"on {node_name(node)}"
+    call.audit.detail = f"on {node_name(node)}" + ", replacing its data" * replaces
     labels = {NAMESPACE_LABEL: stack} if stack else {}
 
     async def inputs() -> AsyncIterator[api.VolumeInput]:
-        operation = api.VolumeOperation(volume=call.ident, node_id=node.id, labels=labels)
+        operation = api.VolumeOperation(
+            volume=call.ident, node_id=node.id, labels=labels, replaces=replaces
+        )
         yield api.VolumeInput(operation=operation)
         # Without the empty last piece, the leader knows that the upload was truncated.
         with suppress(OSError, HttpProcessingError, web.RequestPayloadError):
@@ -94,8 +106,8 @@ async def import_volume(context: Context, call: RestCall) -> web.StreamResponse:
             yield api.VolumeInput(data=b"")
 
     with _explained():
-        await control.import_volume(inputs())
-    return call.replies.json({"NodeID": node.id, "Hostname": node_name(node)})
+        left_out = list((await control.import_volume(inputs())).left_out)
+    return call.replies.json({"NodeID": node.id, "Hostname": node_name(node), "LeftOut": left_out})
 
 
 async def remove_volume(context: Context, call: RestCall) -> web.StreamResponse:
@@ -142,6 +154,7 @@ async def get_transfer(context: Context, call: RestCall) -> web.StreamResponse:
             "Paused": bool(await context.backend.leader_without(TRANSFERS.name)),
             "Bytes": transfer.done_bytes,
             "TotalBytes": transfer.total_bytes,
+            "LeftOut": transfer.left_out,
             "Error": transfer.error,
         }
     )

@@ -9,12 +9,15 @@ from typing import Literal
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from swarmd.base.logs import one_line
+from swarmd.cluster.model.transfers import CHUNK_BYTES
 from swarmd.manager.outbox import Outbox
 
 ACCEPT_TIMEOUT_SECONDS = 15.0
-# An operation fails if its node neither reads nor sends anything for this time.
+# An operation fails if its node sends nothing, not even `is_busy`, for this time.
 IDLE_TIMEOUT_SECONDS = 300.0
 ERROR_LENGTH_MAX = 500
+# What version 0.2.0 responds to the first step of a move, an export or an import.
+_OLD_NODE = "this version of swarmd does not know the operation"
 
 Stream = Literal["AcceptVolumeOperation", "PublishVolumeOutput"]
 
@@ -43,25 +46,28 @@ class Operation:
         self.output.finish()
 
     async def send(self, data: bytes) -> None:
-        """Send a piece of the archive, or b"" after the last one."""
-        try:
-            async with asyncio.timeout(IDLE_TIMEOUT_SECONDS):
-                await self.input.put(api.VolumeInput(data=data))
-        except TimeoutError:
-            raise Unavailable(f"node {self.hostname} takes no more data") from None
-        if self.input.abandoned:  # The node has ended early, and its output says why.
-            await self.result()
-            raise FailedPrecondition(f"node {self.hostname} did not take all of the data")
+        """Send a piece of data, or b"" after the last one. Only `receive` reports a failure."""
+        if len(data) > CHUNK_BYTES:
+            raise FailedPrecondition(f"a piece of the data has {len(data)} bytes")
+        await self.input.put(api.VolumeInput(data=data))
 
     async def receive(self) -> api.VolumeOutput | None:
         """Return the node's next message; None if the operation has succeeded."""
-        try:
-            async with asyncio.timeout(IDLE_TIMEOUT_SECONDS):
-                message = await self.output.get()
-        except TimeoutError:
-            raise Unavailable(f"node {self.hostname} does not respond") from None
-        if message is None:
-            raise self._error or Unavailable(f"the connection to node {self.hostname} was lost")
+        while True:
+            try:
+                async with asyncio.timeout(IDLE_TIMEOUT_SECONDS):
+                    message = await self.output.get()
+            except TimeoutError:
+                raise Unavailable(f"node {self.hostname} does not respond") from None
+            if message is None:
+                raise self._error or Unavailable(f"the connection to node {self.hostname} was lost")
+            if not message.is_busy:
+                break
+        if message.error == _OLD_NODE:
+            raise FailedPrecondition(
+                f"node {self.hostname} has an older swarmd, which does not copy all that a volume "
+                "can hold: upgrade it first"
+            )
         if message.HasField("error"):
             text = one_line(message.error[:ERROR_LENGTH_MAX])
             raise FailedPrecondition(f"node {self.hostname}: {text}")

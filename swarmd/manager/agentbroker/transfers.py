@@ -14,18 +14,18 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base.aio import Tasks, until, until_true
+from swarmd.base.aio import Tasks, alongside, until, until_true
 from swarmd.base.entropy import Entropy, new_id
-from swarmd.base.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from swarmd.base.errors import FailedPrecondition, SwarmError, Unavailable
 from swarmd.cluster.controllers.volumes import transfers
 from swarmd.cluster.controllers.volumes.transfers import AskNodes
 from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.transfers import (
-    CHUNK_BYTES,
     TRANSFERS,
     Phase,
     Transfer,
     TransferEvent,
+    abridged,
 )
 from swarmd.cluster.model.volumes import VOLUME_NAME
 from swarmd.cluster.scheduler.bindings import Bindings
@@ -47,6 +47,8 @@ SIZES_TIMEOUT_SECONDS = 2.0
 # How long an operation waits for a node that reconnects, as all do after a change of leader.
 RECONNECT_TIMEOUT_SECONDS = 10.0
 PROGRESS_SECONDS = 2.0
+# When one rsync has failed, the other gets this time to end, since either may know the reason.
+SECOND_ERROR_SECONDS = 10.0
 # A target must have this much more free space than the size of the files.
 SPARE_SHARE, SPARE_BYTES = 0.05, 16 << 20
 # Each operation uses two of the 250 streams that a worker's connection may have.
@@ -104,7 +106,10 @@ class VolumeControl:
     ) -> AsyncIterator[api.VolumeOutput]:
         """Stream a volume's `info` and its archive. An incomplete archive ends with an error."""
         operation = api.VolumeOperation(
-            action=_Action.READ, node_id=request.node_id, volume=request.volume, stack=request.stack
+            action=_Action.EXPORT,
+            node_id=request.node_id,
+            volume=request.volume,
+            stack=request.stack,
         )
         async with self.operate(operation) as reading:
             async for message in reading.messages():
@@ -118,7 +123,9 @@ class VolumeControl:
         state, upload = self._broker.state, _Upload(first.labels)
 
         def begin(tx: Transaction) -> None:
-            transfer = transfers.new_import(tx, id, first.volume, first.node_id)
+            transfer = transfers.new_import(
+                tx, id, first.volume, first.node_id, replaces=first.replaces
+            )
             transfers.store_new(tx, transfer, self._new_id)
 
         def has_ended() -> bool:
@@ -148,14 +155,14 @@ class VolumeControl:
             raise Unavailable(NOT_LEADING)
         if transfer.phase is not Phase.DONE:
             raise FailedPrecondition(transfer.error)
-        return api.TransferResponse(transfer_id=id)
+        return api.TransferResponse(transfer_id=id, left_out=transfer.left_out)
 
     async def move_volume(self, request: api.MoveVolumeRequest, peer: Peer) -> api.TransferResponse:
         """Store a move, unless the same one is under way. Raises `SwarmError` if it is refused."""
 
         def begin(tx: Transaction) -> str:
             for _, other in TRANSFERS.all(tx):
-                is_same = request.volume in other.volumes and other.source_id and other.holds_tasks
+                is_same = request.volume in other.volumes and other.source_id and other.can_succeed
                 if is_same and request.target_id in ("", *other.target_ids):
                     return other.id
             transfer = transfers.new_move(tx, self._new_id(), request)
@@ -175,11 +182,11 @@ class VolumeControl:
         return api.RemoveVolumeCopyResponse()
 
     async def run_phases(self, effect: AskNodes) -> None:
-        """Run a transfer's phase and store its result. COPYING continues with the later phases."""
+        """Run a transfer's phase and store its result. COPYING continues with BINDING."""
         run = _Run(self, effect.transfer, self._uploads.get(effect.transfer.id))
         while True:
             event = await run.do_phase()
-            if (await run.store(event)).phase not in (Phase.VERIFYING, Phase.BINDING):
+            if (await run.store(event)).phase is not Phase.BINDING:
                 return
 
     async def advance(self, transfer: Transfer, event: TransferEvent | None) -> Transfer:
@@ -269,7 +276,8 @@ class _Run:
         self, action: _Action, node_id: str, volume: str, labels: Mapping[str, str] | None = None
     ) -> AbstractAsyncContextManager[Operation]:
         request = api.VolumeOperation(action=action, node_id=node_id, volume=volume, labels=labels)
-        request.transfer_id = self._transfer.id
+        request.transfer_id, request.replaces = self._transfer.id, self._transfer.replaces
+        request.is_final = self._transfer.phase is Phase.COPYING
         return self._control.operate(request)
 
     async def _choose_target(self) -> None:
@@ -287,6 +295,7 @@ class _Run:
                     f"volume {volume} has driver options, such as a directory of its host. Copy "
                     f"its files yourself, and run `swarmctl volume release {volume} --node NODE`"
                 )
+            self._note(volume, info)
             total = min(total + info.sizes[volume], 1 << 60)
         for node_id in transfer.target_ids:
             try:
@@ -294,7 +303,7 @@ class _Run:
             except FailedPrecondition as error:
                 refusals.append(error.message)
             else:
-                self._transfer = replace(transfer, target_ids=(node_id,), total_bytes=total)
+                self._transfer = replace(self._transfer, target_ids=(node_id,), total_bytes=total)
                 return
         raise FailedPrecondition("; ".join(refusals))
 
@@ -303,7 +312,11 @@ class _Run:
         for volume in self._transfer.volumes:
             async with self._operate(_Action.INSPECT, node_id, volume) as target:
                 info, host = await target.result(), target.hostname
-            if volume in info.sizes:
+            if volume in info.sizes and not self._transfer.replaces:
+                if not self._transfer.source_id:
+                    raise FailedPrecondition(
+                        f"volume {volume} exists on node {host}. {transfers.USE_REPLACE}"
+                    )
                 raise FailedPrecondition(
                     f"node {host} has another copy of volume {volume}, which is not overwritten. "
                     f"If you no longer need it, run `swarmctl volume rm {volume} --node {host}`"
@@ -314,33 +327,58 @@ class _Run:
                     f"{size_text(needed)} are needed"
                 )
 
-    async def _copy(self, volume: str) -> None:
-        if not self._transfer.source_id:
-            if self._upload is None:
-                raise Unavailable("the connection to the client was lost")
-            await self._write(volume, self._upload.labels, _uploaded(self._upload))
-            return
-        async with self._operate(_Action.READ, self._transfer.source_id, volume) as source:
-            first = await source.receive() or api.VolumeOutput()
-            await self._write(volume, first.info.labels, (m.data async for m in source.messages()))
+    def _note(self, volume: str, info: api.VolumeFacts) -> None:
+        names = (*self._transfer.left_out, *(f"{volume}: {name}" for name in info.left_out))
+        self._transfer = replace(self._transfer, left_out=abridged(names))
 
-    async def _write(
-        self, volume: str, labels: Mapping[str, str], pieces: AsyncIterator[bytes]
-    ) -> None:
-        [node_id] = self._transfer.target_ids
-        async with self._operate(_Action.WRITE, node_id, volume, labels) as target:
-            async for piece in pieces:
-                if not 0 < len(piece) <= CHUNK_BYTES:
-                    raise InvalidArgument(f"a piece of the archive has {len(piece)} bytes")
+    async def _copy(self, volume: str) -> None:
+        source_id, [target_id] = self._transfer.source_id, self._transfer.target_ids
+        if source_id:
+            async with self._operate(_Action.SEND, source_id, volume) as source:
+                labels = (await source.receive() or api.VolumeOutput()).info.labels
+                async with self._operate(_Action.RECEIVE, target_id, volume, labels) as target:
+                    await self._connect(source, target)
+        elif self._upload is None:
+            raise Unavailable("the connection to the client was lost")
+        elif self._transfer.phase is Phase.COPYING:
+            await self._import(volume, target_id, self._upload)
+
+    async def _connect(self, source: Operation, target: Operation) -> None:
+        """Pass the data of two operations to each other, until both have ended."""
+        errors: list[str] = []
+
+        async def relay(sender: Operation, receiver: Operation) -> None:
+            try:
+                async for message in sender.messages():
+                    if message.HasField("info"):
+                        self._note(sender.request.volume, message.info)
+                    else:
+                        await receiver.send(data := message.data)
+                        self._done_bytes += len(data)
+            except FailedPrecondition as error:
+                errors.append(error.message)
+                if patience.when() is None:
+                    patience.reschedule(asyncio.get_running_loop().time() + SECOND_ERROR_SECONDS)
+            await receiver.send(b"")
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as patience:
+                await alongside([relay(source, target), relay(target, source)])
+        if errors:
+            raise FailedPrecondition("; ".join(errors))
+
+    async def _import(self, volume: str, node_id: str, upload: _Upload) -> None:
+        async def send() -> None:
+            async for piece in _uploaded(upload):
                 await target.send(piece)
                 self._done_bytes += len(piece)
             await target.send(b"")
-            await target.result()
 
-    async def _verify(self, volume: str) -> None:
-        async with self._operate(_Action.VERIFY, self._transfer.target_ids[0], volume) as target:
-            async for message in target.messages():
-                self._done_bytes = min(self._done_bytes + message.verified_bytes, 1 << 60)
+        async def wait() -> None:
+            self._note(volume, await target.result())
+
+        async with self._operate(_Action.IMPORT, node_id, volume, upload.labels) as target:
+            await alongside([wait()], background=[send()])
 
     async def _keep(self, volume: str) -> None:
         async with self._operate(_Action.KEEP, self._transfer.target_ids[0], volume) as target:
@@ -355,8 +393,8 @@ class _Run:
 
 
 _STEPS = {
+    Phase.PRECOPYING: _Run._copy,
     Phase.COPYING: _Run._copy,
-    Phase.VERIFYING: _Run._verify,
     Phase.BINDING: _Run._keep,
     Phase.DISCARDING: _Run._discard,
 }

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import aclosing
 
 from swarmd import api
 from swarmd.base.aio import Tasks
@@ -14,10 +13,12 @@ from swarmd.worker.agent.session import opened
 from swarmd.worker.executor import Executor
 
 QUEUED_MESSAGES_MAX = 4
+# Checksums and flushes of large volumes take longer than the leader waits for a message.
+BUSY_SECONDS = 20.0
 
 
 async def serve_volume_operation(client: RpcClient, executor: Executor, operation_id: str) -> None:
-    """Accept an operation and run it. It is cancelled if the leader ends its stream earlier.
+    """Accept an operation and run it. It is cancelled if the leader ends a stream earlier.
 
     Each direction is read only as fast as the other side takes it. Raises `SwarmError` if a stream
     fails.
@@ -25,20 +26,25 @@ async def serve_volume_operation(client: RpcClient, executor: Executor, operatio
     inputs: asyncio.Queue[bytes] = asyncio.Queue(QUEUED_MESSAGES_MAX)
     outputs: asyncio.Queue[api.VolumeOutput] = asyncio.Queue(QUEUED_MESSAGES_MAX)
 
-    async def archive() -> AsyncIterator[bytes]:
+    async def pieces() -> AsyncIterator[bytes]:
         while data := await inputs.get():
             yield data
 
     async def run(operation: api.VolumeOperation) -> None:
         try:
-            async with aclosing(executor.operate_on_volume(operation, archive())) as messages:
-                async for message in messages:
-                    await outputs.put(message)
+            await executor.operate_on_volume(operation, pieces(), outputs.put)
             await outputs.put(api.VolumeOutput(done=True))
         except SwarmError as error:
             await outputs.put(api.VolumeOutput(error=error.message))
-        while True:  # The end of the leader's stream comes after the data that it has sent.
-            await inputs.get()
+
+    async def keep_alive() -> None:
+        while True:
+            await asyncio.sleep(BUSY_SECONDS)
+            await outputs.put(api.VolumeOutput(is_busy=True))
+
+    async def receive() -> None:
+        async for message in stream:
+            await inputs.put(message.data)
 
     async def published() -> AsyncIterator[api.VolumeOutput]:
         message = api.VolumeOutput(operation_id=operation_id)
@@ -53,6 +59,7 @@ async def serve_volume_operation(client: RpcClient, executor: Executor, operatio
         if (first := await anext(stream, None)) is None:
             return
         tasks.spawn(run(first.operation), "volume-operation")
-        tasks.spawn(client.client_stream("AgentBroker/PublishVolumeOutput", published()), "output")
-        async for message in stream:
-            await inputs.put(message.data)
+        tasks.spawn(keep_alive(), "keep-alive")
+        publish = client.client_stream("AgentBroker/PublishVolumeOutput", published())
+        ends = tasks.spawn(publish, "output"), tasks.spawn(receive(), "input")
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)

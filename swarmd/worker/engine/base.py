@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Protocol
 
 from msgspec import Struct, field
@@ -15,6 +15,8 @@ from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.worker.engine.usage import Sample
 
 NO_EXECUTOR = "no container executor on this node"
+
+Publish = Callable[[api.VolumeOutput], Awaitable[None]]
 
 
 class TaskFailed(SwarmError):
@@ -197,10 +199,10 @@ class Executor(Protocol):
         """Return the counters of the task's container; None unless it runs."""
         ...
 
-    def operate_on_volume(
-        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
-    ) -> AsyncGenerator[api.VolumeOutput, None]:
-        """Do what the leader asks with a local volume. `data` is the archive to write."""
+    async def operate_on_volume(
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes], publish: Publish
+    ) -> None:
+        """Do what the leader asks with a local volume. `data` is what the leader sends."""
         ...
 
 
@@ -262,9 +264,9 @@ class NoExecutor:
         """Refuse the command: raise `TaskFailed`."""
         raise TaskFailed(NO_EXECUTOR)
 
-    def operate_on_volume(
-        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
-    ) -> AsyncGenerator[api.VolumeOutput, None]:
+    async def operate_on_volume(
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes], publish: Publish
+    ) -> None:
         """Refuse the operation: raise `TaskFailed`."""
         raise TaskFailed(NO_EXECUTOR)
 

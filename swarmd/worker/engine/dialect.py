@@ -47,10 +47,6 @@ class Dialect(Struct, frozen=True):
     """Whether a network can take its settings from another one (`ConfigFrom`)."""
     has_endpoint_options = True
     """Whether any version of the engine applies an endpoint's `DriverOpts`."""
-    archives_keep_owners = True
-    """Whether the archive API keeps the owners of a volume's files and of its root directory."""
-    extracts_into_nested_mounts = True
-    """Whether an archive that is extracted at a path reaches the volumes below that path."""
 
     @property
     def creates_with_all_networks(self) -> bool:
@@ -135,8 +131,6 @@ class PodmanDialect(Dialect, frozen=True):
     has_embedded_dns = False
     has_config_networks = False
     has_endpoint_options = False
-    archives_keep_owners = False
-    extracts_into_nested_mounts = False
 
     def obeys_dns(self, own_servers: Sequence[str], *, has_bridge: bool) -> bool:
         """Podman asks its own servers first, and for a named bridge it asks from the host."""

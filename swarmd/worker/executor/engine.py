@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import ExitStack, aclosing, suppress
 from copy import deepcopy
 from functools import partial
@@ -28,6 +28,7 @@ from swarmd.worker.engine.base import (
     Payloads,
     Phase,
     Process,
+    Publish,
     TaskFailed,
 )
 from swarmd.worker.engine.client import (
@@ -97,7 +98,9 @@ class EngineExecutor:
         self._clock = clock
         self._networks = networks or TaskNetworks(engine, Endpoints.without_service())
         self._api_sockets = api_sockets or {}
-        self._volumes = VolumeData(engine, records.with_name("unfinished-volumes"))
+        self._volumes = VolumeData(
+            engine, records.with_name("unfinished-volumes"), files.beside("pipes")
+        )
         self._allowed_privileges = allowed_privileges
         # When the events were last asked for again, as after a restart of the engine; at first 0.
         self._followed_at: float | None = None
@@ -344,11 +347,11 @@ class EngineExecutor:
                 raise TaskFailed(f"the container of task {task.id} is not running")
         return EngineProcess(self._calls(), info, spec)
 
-    def operate_on_volume(
-        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
-    ) -> AsyncGenerator[api.VolumeOutput, None]:
+    async def operate_on_volume(
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes], publish: Publish
+    ) -> None:
         """Do what the leader asks with a local volume. See `VolumeData.operate`."""
-        return self._volumes.operate(operation, data)
+        await self._volumes.operate(operation, data, publish)
 
     async def sample(self, task: api.Task) -> Sample | None:
         """Return the counters of the task's container; None unless it runs."""

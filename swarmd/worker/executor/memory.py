@@ -37,6 +37,10 @@ class MemoryFiles:
         self._directories = (*directories, mount_point) if mount_point else tuple(directories)
         self._mount_point = mount_point
 
+    def beside(self, name: str) -> Path:
+        """Return a path beside the first directory, which the engine can therefore mount, too."""
+        return self._directories[0].absolute().with_name(name)
+
     def write(self, task_id: str, files: Sequence[File]) -> list[tuple[str, str]]:
         """Replace the files of a task. Returns pairs of (path on this host, path in the container).
 

@@ -2,7 +2,8 @@
 
 Engines cannot rename a volume, so a copy has its final name from the first byte. A file in the
 node's state directory therefore marks it as *unfinished* until the leader says to keep it. No task
-gets an unfinished volume, whoever leads, and a restart of swarmd removes it.
+gets an unfinished volume, whoever leads, and a restart of swarmd removes it. An import that
+replaces a volume's files has a mark of its own, for which a restart removes only the new files.
 """
 
 from __future__ import annotations
@@ -12,53 +13,69 @@ import math
 import os
 import re
 import shutil
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.aio import uninterrupted
 from swarmd.base.errors import SwarmError
 from swarmd.base.labels import NAMESPACE_LABEL
-from swarmd.base.tarstream import TarRewriter
+from swarmd.base.tarstream import END, TarParser
 from swarmd.cluster.model import volumes
 from swarmd.cluster.model.transfers import CHUNK_BYTES, TRANSFER_LABEL
 from swarmd.transport.http.errors import HTTPError
-from swarmd.worker.engine.base import TaskFailed
+from swarmd.worker.engine.base import Publish, TaskFailed
 from swarmd.worker.engine.client import EngineConnector, translated
 from swarmd.worker.engine.container import Json, task_of
-from swarmd.worker.volumes.volumearchive import DIRECTORY, REMOVE_GRACE_SECONDS, VolumeArchives
+from swarmd.worker.volumes import volumescripts as scripts
+from swarmd.worker.volumes.volumehelper import REMOVE_GRACE_SECONDS, Sink, VolumeHelpers
 
 # The engine walks through all files to measure volumes. For a listing, its result is reused for
 # this many times as long as it took.
 SIZES_REUSE_FACTOR = 10
 MEASURE_SECONDS = 240.0
 LISTED_MAX = 900  # names of 255 characters fit into one message
-PROGRESS_BYTES = 16 << 20
+# After an interrupted pass, the next leader has this time to continue with the unfinished copy.
+RESUME_SECONDS = 120.0
 
 _ANONYMOUS = re.compile(r"[0-9a-f]{64}")
 _STOPPED = ("created", "configured", "exited", "stopped", "removing", "dead")
 _Action = api.VolumeOperation.Action
 
 
-class VolumeData:
-    """Carries out `VolumeOperation`s. `marks` is the directory for the unfinished volumes."""
+class _Arrival(Struct):
+    """New files of a volume that this process has written, and that wait for KEEP."""
 
-    def __init__(self, engine: EngineConnector, marks: Path) -> None:
+    transfer_id: str
+    is_complete: bool = False
+    expires_at: float = math.inf  # in the event loop's time
+
+
+class VolumeData:
+    """Carries out `VolumeOperation`s.
+
+    `marks` is the directory for the unfinished volumes, and `pipes` that of `VolumeHelpers`.
+    """
+
+    def __init__(self, engine: EngineConnector, marks: Path, pipes: Path) -> None:
         self._calls = engine.calls
-        self._archives = VolumeArchives(engine)
+        self._helpers = VolumeHelpers(engine, pipes)
         self._marks = marks
+        self._replacements = marks.with_name("replaced-volumes")
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._written: dict[str, TarRewriter] = {}  # by the names of unfinished volumes
+        self._arrivals: dict[str, _Arrival] = {}  # by the names of marked volumes
         self._measuring = asyncio.Lock()
         self._sizes: dict[str, int] = {}
         self._sizes_until = -math.inf
 
     async def operate(
-        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
-    ) -> AsyncGenerator[api.VolumeOutput, None]:
-        """Carry out an operation, and yield its output. Raises `SwarmError` with the reason."""
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes], publish: Publish
+    ) -> None:
+        """Carry out an operation, and publish its output. Raises `SwarmError` with the reason."""
         name, action = operation.volume, operation.action
         if action != _Action.LIST and not volumes.VOLUME_NAME.fullmatch(name):
             raise TaskFailed(f"{name[:100]!r} is not a valid volume name")
@@ -68,36 +85,44 @@ class VolumeData:
                     # A slow measurement continues after its client has left, so that the next
                     # client can use the result.
                     sizes = await uninterrupted(self._list(), MEASURE_SECONDS)
-                    yield api.VolumeOutput(info=api.VolumeFacts(sizes=sizes))
+                    await publish(api.VolumeOutput(info=api.VolumeFacts(sizes=sizes)))
                     return
-                await self._archives.remove_leftovers()
+                await self._helpers.remove_leftovers()
                 await self.remove_leftovers()
                 if action == _Action.INSPECT:
-                    yield api.VolumeOutput(info=await self._inspect(name))
-                    return
-                outputs = self._read if action == _Action.READ else self._change
-                async with aclosing(outputs(operation, data)) as messages:
-                    async for message in messages:
-                        yield message
+                    await publish(api.VolumeOutput(info=await self._inspect(name)))
+                elif action == _Action.EXPORT:
+                    await self._export(operation, publish)
+                elif action == _Action.SEND:
+                    await self._send(operation, data, publish)
+                else:
+                    async with self._lock(name):
+                        await self._change(operation, data, publish)
         except OSError as error:
-            raise TaskFailed(f"swarmd cannot write to its state directory: {error}") from error
+            raise TaskFailed(f"swarmd cannot write to its own directories: {error}") from error
 
     async def refuse_unfinished(self, spec: api.ContainerSpec) -> None:
-        """Raise `TaskFailed` if a task would mount an unfinished volume."""
-        for mount in spec.mounts:
-            if mount.type == api.Mount.Type.VOLUME and self._is_unfinished(mount.source):
+        """Raise `TaskFailed` if a task would mount an unfinished volume. Raises `HTTPError`."""
+        for name in (m.source for m in spec.mounts if m.type == api.Mount.Type.VOLUME):
+            if self._is_unfinished(name):
                 raise TaskFailed(
-                    f"volume {mount.source} on this node is an unfinished copy. If no move or "
+                    f"volume {name} on this node is an unfinished copy. If no move or "
                     "import is under way, remove it with `swarmctl volume rm --node`"
                 )
+            if self._is_being_replaced(name):  # No leader that still imports would send a task.
+                async with self._lock(name):
+                    await self._helpers.remove_leftovers()
+                    await self._settle(name)
 
     async def remove_leftovers(self) -> None:
-        """Remove the unfinished volumes of an earlier process. Raises `HTTPError`."""
-        for mark in self._marks.glob("*"):
-            if mark.name not in self._written and not self._lock(mark.name).locked():
+        """Remove the unfinished files of abandoned transfers. Raises `HTTPError`."""
+        now = asyncio.get_running_loop().time()
+        for mark in (*self._marks.glob("*"), *self._replacements.glob("*")):
+            arrival = self._arrivals.get(mark.name)
+            if not (arrival and now < arrival.expires_at) and not self._lock(mark.name).locked():
                 async with self._lock(mark.name):
-                    await self._archives.remove_leftovers()
-                    with suppress(TaskFailed):  # It stays marked while a container has it.
+                    await self._helpers.remove_leftovers()
+                    with suppress(TaskFailed, OSError):  # It then stays marked.
                         await self._discard(mark.name, "")
 
     def _lock(self, name: str) -> asyncio.Lock:
@@ -105,6 +130,9 @@ class VolumeData:
 
     def _is_unfinished(self, name: str) -> bool:
         return bool(volumes.VOLUME_NAME.fullmatch(name)) and (self._marks / name).exists()
+
+    def _is_being_replaced(self, name: str) -> bool:
+        return bool(volumes.VOLUME_NAME.fullmatch(name)) and (self._replacements / name).exists()
 
     async def _find(self, name: str) -> Json | None:
         try:
@@ -160,108 +188,175 @@ class VolumeData:
         root = (await self._calls().get("/info"))["DockerRootDir"]
         info = api.VolumeFacts(free_bytes=_free_bytes(Path(root, "volumes")))
         if (found := await self._find(name)) is not None and not self._is_unfinished(name):
-            info.sizes[name] = (await self._measure(reuse=False)).get(name, 0)
+            printed = bytearray()
+
+            async def collect(piece: bytes) -> None:
+                printed.extend(piece)
+
             info.has_options = _has_options(found)
+            if not info.has_options:
+                info.left_out.extend(await self._helpers.run(scripts.SURVEY, name, None, collect))
+            info.sizes[name] = int(printed or 0)
         return info
 
-    async def _read(
-        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
-    ) -> AsyncGenerator[api.VolumeOutput, None]:
-        name = operation.volume
+    async def _finished(self, name: str) -> Json:
         if (found := await self._find(name)) is None or self._is_unfinished(name):
             raise TaskFailed(f"there is no volume {name}")
-        labels = found.get("Labels") or {}
-        stack = labels.get(NAMESPACE_LABEL, operation.stack)
+        if self._is_being_replaced(name):
+            raise TaskFailed(f"volume {name} is being replaced by an import: wait for that to end")
+        return found
+
+    async def _export(self, operation: api.VolumeOperation, publish: Publish) -> None:
+        name, buffer = operation.volume, bytearray()
+        found = await self._finished(name)
+        stack = (found.get("Labels") or {}).get(NAMESPACE_LABEL, operation.stack)
         if operation.stack and (stack != operation.stack or _has_options(found)):
             raise TaskFailed(f"volume {name} has driver options or another stack: ask an admin")
+        left_out = await self._helpers.run(scripts.SURVEY_FOR_EXPORT, name)
+        writers = await self._writers(name)
+        await publish(api.VolumeOutput(info=api.VolumeFacts(writers=writers, left_out=left_out)))
 
-        async def writers() -> list[str]:
-            if (names := await self._writers(name)) and operation.transfer_id:
+        # tar ends its archive properly even after an error, so the end waits for its success.
+        async def forward(piece: bytes, held: int = scripts.TAR_RECORD_BYTES + len(END)) -> None:
+            buffer.extend(piece)
+            while (count := min(len(buffer) - held, CHUNK_BYTES)) > 0:
+                await publish(api.VolumeOutput(data=bytes(buffer[:count])))
+                del buffer[:count]
+
+        script = scripts.export(is_in_use=bool(writers) or _has_options(found))
+        await self._helpers.run(script, name, None, forward)
+        await forward(b"", held=0)
+
+    async def _send(
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes], publish: Publish
+    ) -> None:
+        async def refuse_writers() -> None:
+            if operation.is_final and (names := await self._writers(name)):
                 raise TaskFailed(f"the container {names[0]} can write to volume {name}: stop it")
-            return names
 
-        yield api.VolumeOutput(info=api.VolumeFacts(labels=labels, writers=await writers()))
-        rewriter, buffer = TarRewriter(DIRECTORY, "."), bytearray()
-        async with aclosing(self._archives.read(name, rewriter)) as pieces:
-            async for piece in pieces:
-                buffer += piece
-                while len(buffer) >= CHUNK_BYTES:
-                    yield api.VolumeOutput(data=bytes(memoryview(buffer)[:CHUNK_BYTES]))
-                    del buffer[:CHUNK_BYTES]
-        await writers()
-        if buffer:
-            yield api.VolumeOutput(data=bytes(buffer))
-        yield api.VolumeOutput(data=rewriter.finish())
+        name, script = operation.volume, scripts.send(is_final=operation.is_final)
+        labels = (await self._finished(name)).get("Labels") or {}
+        await refuse_writers()
+        await publish(api.VolumeOutput(info=api.VolumeFacts(labels=labels)))
+        await self._helpers.run(script, name, data, _as_data(publish))
+        await refuse_writers()
 
     async def _change(
-        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
-    ) -> AsyncGenerator[api.VolumeOutput, None]:
-        name, action = operation.volume, operation.action
-        async with self._lock(name):
-            if action == _Action.WRITE:
-                await self._write(operation, data)
-            elif action == _Action.DISCARD:
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes], publish: Publish
+    ) -> None:
+        name, left_out = operation.volume, []
+        match operation.action:
+            case _Action.RECEIVE:
+                left_out = await self._receive(operation, data, publish)
+            case _Action.IMPORT:
+                left_out = await self._import(operation, data)
+            case _Action.KEEP:
+                await self._keep(name, operation.transfer_id)
+            case _Action.DISCARD:
                 await self._discard(name, operation.transfer_id)
-            elif action == _Action.REMOVE:
+            case _Action.REMOVE:
                 await self._remove(name, with_tasks=True)
-            elif action not in (_Action.VERIFY, _Action.KEEP):
-                raise TaskFailed("this version of swarmd does not know the operation")
-            elif (
-                name not in self._written
-                or _transfer_id_of(await self._find(name)) != operation.transfer_id
-            ):
-                raise TaskFailed(f"the new copy of volume {name} was lost, as by a restart")
-            elif action == _Action.KEEP:
-                await self._set_mark(name, is_unfinished=False)
-            else:
-                async with aclosing(self._verify(name)) as progress:
-                    async for count in progress:
-                        yield api.VolumeOutput(verified_bytes=count)
+            case _:
+                raise TaskFailed(
+                    "this node and the leader have versions of swarmd that copy volumes "
+                    "differently: upgrade the older one first"
+                )
+        await publish(api.VolumeOutput(info=api.VolumeFacts(left_out=left_out)))
 
-    async def _write(self, operation: api.VolumeOperation, data: AsyncIterator[bytes]) -> None:
+    async def _receive(
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes], publish: Publish
+    ) -> list[str]:
         name, transfer_id = operation.volume, operation.transfer_id
-        exists = TaskFailed(f"there is a volume {name} already, which is not overwritten")
-        await self._discard(name, transfer_id)
-        if await self._find(name) is not None:
-            raise exists
+        if not self._is_unfinished(name) or _transfer_id_of(await self._find(name)) != transfer_id:
+            await self._discard(name, transfer_id)
+            await self._create(operation)
+        arrival = self._arrivals[name] = _Arrival(transfer_id)
         try:
-            await self._set_mark(name, is_unfinished=True)
-            labels = {**operation.labels, TRANSFER_LABEL: transfer_id}
-            create = self._calls().post("/volumes/create", {"Name": name, "Labels": labels})
-            if _transfer_id_of(await uninterrupted(create, REMOVE_GRACE_SECONDS)) != transfer_id:
-                raise exists
-            self._written[name] = await self._archives.write(name, data)
+            script = scripts.receive(is_final=operation.is_final)
+            left_out = await self._helpers.run(script, name, data, _as_data(publish))
+        except BaseException:
+            arrival.expires_at = asyncio.get_running_loop().time() + RESUME_SECONDS
+            raise
+        arrival.is_complete = operation.is_final
+        return left_out
+
+    async def _import(
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
+    ) -> list[str]:
+        name, transfer_id = operation.volume, operation.transfer_id
+        await self._discard(name, transfer_id)
+        try:
+            if operation.replaces and (found := await self._find(name)) is not None:
+                destination = await self._stage(found)
+            else:
+                await self._create(operation)
+                destination = name
+            left_out = await self._helpers.run(scripts.EXTRACT, destination, _checked(data))
         except BaseException:
             with suppress(HTTPError, SwarmError):  # Otherwise it stays marked.
                 await uninterrupted(self._discard(name, transfer_id), REMOVE_GRACE_SECONDS)
             raise
+        self._arrivals[name] = _Arrival(transfer_id, is_complete=True)
+        return left_out
 
-    async def _verify(self, name: str) -> AsyncGenerator[int, None]:
-        written, count = self._written[name], 0
-        # Engines do not flush what they extract. The thread works while the files are compared.
-        flushed = asyncio.get_running_loop().run_in_executor(None, os.sync)
-        found = TarRewriter(DIRECTORY, ".", written)
-        async with aclosing(self._archives.read(name, found)) as pieces:
-            async for piece in pieces:
-                if (count := count + len(piece)) >= PROGRESS_BYTES:
-                    yield count
-                    count = 0
-        found.finish()
-        if found.checksum != written.checksum:
-            raise TaskFailed(
-                f"the files in volume {name} differ from those that were sent. An archive must "
-                "not have the same file twice"
-            )
-        await flushed
+    async def _create(self, operation: api.VolumeOperation) -> None:
+        """Create an empty, unfinished volume."""
+        name, transfer_id = operation.volume, operation.transfer_id
+        if await self._find(name) is None:
+            await self._set_mark(self._marks / name, is_set=True)
+            labels = {**operation.labels, TRANSFER_LABEL: transfer_id}
+            create = self._calls().post("/volumes/create", {"Name": name, "Labels": labels})
+            if _transfer_id_of(await uninterrupted(create, REMOVE_GRACE_SECONDS)) == transfer_id:
+                return
+        raise TaskFailed(f"there is a volume {name} already, which is not overwritten")
+
+    async def _stage(self, volume: Json) -> str:
+        """Make the directory for the files that will replace a volume's, and return its path."""
+        directory = _directory_of(volume)
+        await self._refuse_users(volume["Name"])
+        await self._set_mark(self._replacements / volume["Name"], is_set=True)
+        await self._helpers.run(scripts.STAGE, directory)
+        return f"{directory}/{scripts.STAGING}"
+
+    async def _refuse_users(self, name: str) -> None:
+        for listed in await self._containers(name):
+            if listed["State"] not in _STOPPED:
+                user = listed["Names"][0].lstrip("/")
+                raise TaskFailed(f"volume {name} is in use by the container {user}: stop it")
+
+    async def _keep(self, name: str, transfer_id: str) -> None:
+        found, replaces = await self._find(name), self._is_being_replaced(name)
+        if (
+            found is None
+            or self._arrivals.get(name) != _Arrival(transfer_id, is_complete=True)
+            or not (replaces or _transfer_id_of(found) == transfer_id)
+        ):
+            raise TaskFailed(f"the new copy of volume {name} was lost, as by a restart")
+        if replaces:
+            await self._refuse_users(name)
+            del self._arrivals[name]
+            await self._helpers.run(scripts.SWAP, _directory_of(found))
+            await self._settle(name)
+        else:
+            await self._set_mark(self._marks / name, is_set=False)
+
+    async def _settle(self, name: str) -> None:
+        """End a replacement, so that the volume has either all old files or all new ones."""
+        if self._is_being_replaced(name):
+            self._arrivals.pop(name, None)
+            if (found := await self._find(name)) is not None and not _has_options(found):
+                await self._helpers.run(scripts.SETTLE, _directory_of(found))
+            await self._set_mark(self._replacements / name, is_set=False)
 
     async def _discard(self, name: str, transfer_id: str) -> None:
         """Remove a volume if it is unfinished, or if the transfer with this id has created it."""
+        await self._settle(name)
         is_unfinished, maker = self._is_unfinished(name), _transfer_id_of(await self._find(name))
         if maker and (is_unfinished or maker == transfer_id):
             # The container of a task shows that a finished copy was used, so it stays.
             await self._remove(name, with_tasks=is_unfinished)
         elif is_unfinished:
-            await self._set_mark(name, is_unfinished=False)
+            await self._set_mark(self._marks / name, is_set=False)
 
     async def _remove(self, name: str, *, with_tasks: bool) -> None:
         """Remove a volume. With `with_tasks`, also remove stopped task containers that mount it."""
@@ -277,21 +372,45 @@ class VolumeData:
                     await self._calls().delete(f"/containers/{listed['Id']}", v=1)
             await self._calls().delete(f"/volumes/{name}")
         if self._is_unfinished(name):
-            await self._set_mark(name, is_unfinished=False)
+            await self._set_mark(self._marks / name, is_set=False)
 
-    async def _set_mark(self, name: str, *, is_unfinished: bool) -> None:
-        self._written.pop(name, None)
+    async def _set_mark(self, mark: Path, *, is_set: bool) -> None:
+        self._arrivals.pop(mark.name, None)
         self._sizes_until = -math.inf
-        self._marks.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if is_unfinished:
-            (self._marks / name).touch()
-        else:
-            (self._marks / name).unlink(missing_ok=True)
-        await asyncio.to_thread(_flush, self._marks)
+        await uninterrupted(asyncio.to_thread(_write_mark, mark, is_set), REMOVE_GRACE_SECONDS)
 
 
-def _flush(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
+def _as_data(publish: Publish) -> Sink:
+    return lambda piece: publish(api.VolumeOutput(data=piece))
+
+
+async def _checked(archive: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Pass an archive on. Raises `TarError` unless it is complete."""
+    parser = TarParser()
+    async for piece in archive:
+        parser.feed(piece)
+        yield piece
+    parser.finish()
+
+
+def _directory_of(volume: Json) -> str:
+    """Return the engine's directory of a plain volume. Both engines keep the files in `_data`."""
+    files = Path(volume["Mountpoint"])
+    if _has_options(volume) or files.parts[-2:] != (volume["Name"], "_data"):
+        raise TaskFailed(
+            f"volume {volume['Name']} has a driver or options, such as a directory of its host, so "
+            "it cannot be replaced in one step. Extract the archive there yourself"
+        )
+    return str(files.parent)
+
+
+def _write_mark(mark: Path, is_set: bool) -> None:
+    mark.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if is_set:
+        mark.touch()
+    else:
+        mark.unlink(missing_ok=True)
+    descriptor = os.open(mark.parent, os.O_RDONLY)
     try:
         os.fsync(descriptor)
     finally:

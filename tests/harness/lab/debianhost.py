@@ -28,6 +28,7 @@ SUITE = "trixie"
 PACKAGES = (
     *("linux-image-cloud-amd64", "systemd-sysv", "udev", "dbus", "apparmor", "qemu-guest-agent"),
     *("docker.io", "docker-cli", "iproute2", "nftables", "conntrack", "python3-venv"),
+    *("attr", "rsync"),
     *("busybox-static", "curl"),
 )
 TIMEOUT_SECONDS = 2400  # on a busy machine the boot alone has taken ten minutes

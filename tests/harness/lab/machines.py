@@ -32,6 +32,7 @@ TIMEOUT_SECONDS = 900
 # What apt finds in its cache, since a machine reaches no mirror. None of it is installed.
 _DOWNLOADS = (
     "--install-recommends python3-venv iproute2 nftables conntrack docker.io docker-compose",
+    "--install-recommends attr e2fsprogs rsync",
     "--no-install-recommends make git debhelper python3-venv lintian",
 )
 _ENVIRONMENT = {

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-import os
-import stat
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from subprocess import CompletedProcess
 
 from tests.harness.lab.overlay import Lab
 from tests.harness.lab.process import DaemonProcess
+from tests.harness.lab.swarmds import Swarmd
 
 # Run in a volume, it makes one of each kind of entry. The root is as PostgreSQL demands it.
 SAMPLE = """
 mkdir -p empty deep/$(printf 'n%.0s' $(seq 120)); head -c 700000 /dev/urandom >deep/random
 touch 'ä b' deep/n*/. ; echo x >tool; chown 7:8 tool; chmod 4750 tool; ln tool deep/same
 ln -s /etc/passwd outside; chown -h 5:6 outside; mkfifo pipe; chown 3000000:9 empty
+setfattr -n user.id -v 42 tool; setfacl -m u:5:rw,d:g:6:r deep
 chmod 1777 empty; touch -d 2001-02-03 tool deep; chown 999:998 .; chmod 700 .
 """
 
@@ -39,6 +41,15 @@ def ctl(lab: Lab, *args: str, check: bool = True, at: str = "") -> CompletedProc
     return done
 
 
+def node_from(lab: Lab, host: str, tree: Path) -> Swarmd:
+    """Add a node without overlay networks that runs the sources in `tree`. Only the first leads."""
+    code = f"sys.path.insert(0, '{tree}'); runpy.run_module('swarmd', run_name='__main__')"
+    args = ("--engine", f"unix://{lab.engines[host].socket}", "--network-service=none")
+    daemon = Swarmd(host, lan=lab.lan, args=args, program=("-c", f"import runpy, sys; {code}"))
+    lab.enter_swarm(lab.enter_context(daemon), manager=False)
+    return daemon
+
+
 def directory_of(lab: Lab, host: str, volume: str) -> Path:
     """Return the directory with the files of a volume."""
     return Path(lab.engines[host].json("volume", "inspect", volume)[0]["Mountpoint"])
@@ -49,17 +60,12 @@ def volumes_on(lab: Lab, host: str) -> list[str]:
     return lab.engines[host].docker("volume", "ls", "-q").stdout.split()
 
 
-def describe(root: Path) -> dict[str, tuple[object, ...]]:
-    """Return all that a copy of a directory must preserve, by path. It reads the files directly."""
-    found = {}
-    for path in (root, *root.rglob("*")):
-        status = path.lstat()
-        facts: tuple[object, ...] = (stat.filemode(status.st_mode), status.st_uid, status.st_gid)
-        if path.is_symlink():
-            facts += (os.readlink(path),)
-        elif path.is_file():
-            facts += (int(status.st_mtime), status.st_nlink, hash(path.read_bytes()))
-        elif path.is_dir() and path != root:
-            facts += (int(status.st_mtime),)
-        found[str(path.relative_to(root))] = facts
-    return found
+@contextmanager
+def unreadable(lab: Lab, host: str, directory: Path) -> Iterator[None]:
+    """Make each access to a directory fail, as on a bad disk: mount a FUSE without a server."""
+    mount = "mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 dead $0 3<>/dev/fuse"
+    lab.lan.host(host).run(["sh", "-ec", mount, str(directory)])
+    try:
+        yield
+    finally:
+        lab.lan.host(host).run(["umount", "--lazy", str(directory)])

@@ -7,7 +7,7 @@ changing its volumes, and `Broken` is raised as soon as one has anything but the
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 from swarmd import api
@@ -24,6 +24,7 @@ from swarmd.transport.rpc.peer import Peer
 from swarmd.worker.agent.requests import Requests
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
+from swarmd.worker.engine.base import Publish
 from swarmd.worker.executor import NoExecutor
 from tests.harness.services import simswarm
 from tests.harness.services.layouts import a_node, a_service
@@ -33,6 +34,7 @@ from tests.harness.virtual import run_virtual
 VOLUMES = ("data", "logs")
 STEP_SECONDS = 0.2
 _Action = api.VolumeOperation.Action
+_WRITES = (_Action.RECEIVE, _Action.IMPORT)
 
 
 class Disk(NoExecutor):
@@ -53,25 +55,25 @@ class Disk(NoExecutor):
             self.unfinished.discard(name)
 
     async def operate_on_volume(
-        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
-    ) -> AsyncGenerator[api.VolumeOutput, None]:
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes], publish: Publish
+    ) -> None:
         """Carry out an operation, a byte at a time."""
         name, action = operation.volume, operation.action
         await asyncio.sleep(10**6 if self.hangs else STEP_SECONDS)
         is_own = name in self.unfinished or self.makers.get(name) == operation.transfer_id
-        if action == _Action.REMOVE or (action in (_Action.DISCARD, _Action.WRITE) and is_own):
+        if action == _Action.REMOVE or (action in (_Action.DISCARD, *_WRITES) and is_own):
             self.delete(name)
-        if action in (_Action.LIST, _Action.INSPECT, _Action.READ):
+        if action in (_Action.LIST, _Action.INSPECT, _Action.SEND):
             sizes = {n: len(v) for n, v in self.volumes.items() if n not in self.unfinished}
-            yield api.VolumeOutput(info=api.VolumeFacts(sizes=sizes, free_bytes=self.free_bytes))
-        for index in range(len(self.volumes[name])) if action == _Action.READ else ():
+            await publish(
+                api.VolumeOutput(info=api.VolumeFacts(sizes=sizes, free_bytes=self.free_bytes))
+            )
+        for index in range(len(self.volumes[name])) if action == _Action.SEND else ():
             await asyncio.sleep(STEP_SECONDS / 4)
-            yield api.VolumeOutput(data=self.volumes[name][index : index + 1])
-        if action == _Action.WRITE:
+            await publish(api.VolumeOutput(data=self.volumes[name][index : index + 1]))
+        if action in _WRITES:
             await self._write(name, operation.transfer_id, data)
-        if action in (_Action.VERIFY, _Action.KEEP) and (
-            self.is_full or name not in self.unfinished
-        ):
+        if action == _Action.KEEP and (self.is_full or name not in self.unfinished):
             raise FailedPrecondition("the copy was lost, or the disk is full")
         if action == _Action.KEEP:
             self.unfinished.remove(name)

@@ -50,6 +50,7 @@ INTERRUPTIONS_MAX = 3
 # A finished transfer is kept for this time, so that its client can read the result.
 KEEP_SECONDS = 600.0
 ERROR_LENGTH_MAX = 1000
+USE_REPLACE = "To replace its data once the whole archive has arrived, use --replace"
 
 
 class AskNodes(Effect, frozen=True):
@@ -96,19 +97,27 @@ def new_move(view: View, id: str, request: api.MoveVolumeRequest) -> Transfer:
     return Transfer(id, volumes, source.id, _targets(view, ids, volumes, samples))
 
 
-def new_import(view: View, id: str, volume: str, node_id: str) -> Transfer:
-    """Return the import of a volume that is bound to no other node. Raises `SwarmError`."""
+def new_import(view: View, id: str, volume: str, node_id: str, *, replaces: bool) -> Transfer:
+    """Return an import. Only one that `replaces` may supersede data. Raises `SwarmError`."""
     if not VOLUME_NAME.fullmatch(volume):
         raise InvalidArgument(f"{volume[:100]!r} is not a valid volume name")
     _refuse_busy(view, [volume])
-    if copies := [copy for copy in Bindings(view).get(volume).copies if copy.node_id != node_id]:
+    binding = Bindings(view).get(volume)
+    others = [copy.hostname for copy in binding.copies if copy.node_id != node_id]
+    if others and not replaces:
+        raise FailedPrecondition(f"volume {volume} exists on node {others[0]}. {USE_REPLACE}")
+    if len(others) > 1 and not _copy_on(binding, node_id):
         raise FailedPrecondition(
-            f"volume {volume} exists on node {copies[0].hostname}, and is not overwritten. Scale "
-            f"its services to 0, and run `swarmctl volume rm {volume}` first, or, if that node is "
-            f"lost, `swarmctl volume release {volume}`"
+            f"volume {volume} is bound to the nodes {', '.join(others)}: choose one with --node"
         )
     samples = [] if _holders(view, [volume], node_id) else _group(view, volume, node_id)[1]
-    return Transfer(id, (volume,), "", _targets(view, [node_id], [volume], samples))
+    targets = _targets(view, [node_id], [volume], samples)
+    transfer = Transfer(id, (volume,), "", targets, replaces=replaces)
+    if task := next(filter(is_wanted, _users(view, transfer)), None):
+        raise FailedPrecondition(
+            f"volume {volume} is in use by {slot_name(task)}: scale its service to 0 first"
+        )
+    return transfer
 
 
 def check_removal(view: View, volume: str, node_id: str) -> None:
@@ -206,7 +215,7 @@ class TransferPlanner(Planner):
             if context.now < since + KEEP_SECONDS:
                 return Plan(wake_at=since + KEEP_SECONDS)
             return Plan((Delete(api.Resource, resource.id, resource.meta.version.index),))
-        if transfer.holds_tasks and (error := _obstacle(view, transfer)):
+        if transfer.can_succeed and (error := _obstacle(view, transfer)):
             return ended(TransferEvent.FAILED, error)
         users = _users(view, transfer)
         if transfer.phase is Phase.STOPPING:
@@ -219,7 +228,7 @@ class TransferPlanner(Planner):
         # A single effect runs all phases from COPYING to DONE, so the planner sees a later phase
         # only if that effect was interrupted. The copies may then be stale, because a Docker Engine
         # leader may have run tasks in the meantime.
-        is_lost = transfer.phase in (Phase.VERIFYING, Phase.BINDING)
+        is_lost = transfer.phase is Phase.BINDING
         if is_lost or (transfer.phase is Phase.COPYING and users):
             return ended(TransferEvent.INTERRUPTED, "the leader of the swarm has changed")
         return Plan(effects=(AskNodes(transfer),))
@@ -256,7 +265,9 @@ def _obstacle(view: View, transfer: Transfer) -> str:
     for volume in transfer.volumes:
         binding = bindings.get(volume)
         nodes = {copy.node_id for copy in binding.copies}
-        if (source not in nodes or target in nodes) if source else nodes - {target}:
+        others = nodes - {target, _superseded(view, transfer)}
+        is_taken = others and not (transfer.replaces and target in nodes)
+        if (source not in nodes or target in nodes) if source else is_taken:
             return f"the binding of volume {volume} has changed meanwhile"
     for node_id in filter(None, (source, target)):
         if is_down(view.get(api.Node, node_id)):
@@ -280,7 +291,8 @@ def _rebound(binding: Binding, old_id: str, new: Copy | None) -> Binding:
 def _transferred(view: View, transfer: Transfer, volume: str) -> Binding:
     bindings, [target] = Bindings(view), transfer.target_ids
     binding = bindings.get(volume)
-    host, old = bindings.hostname(volume, target), _copy_on(binding, transfer.source_id or target)
+    host = bindings.hostname(volume, target)
+    old = _copy_on(binding, _superseded(view, transfer) or target)
     if old is None:
         names = (task.service_annotations.name for task in _group(view, volume, "")[1])
         return _rebound(binding, "", Copy(target, host, tuple(dict.fromkeys(names))))
@@ -300,8 +312,20 @@ def _holders(view: View, volumes: Sequence[str], node_id: str) -> list[api.Task]
     ]
 
 
+def _superseded(view: View, transfer: Transfer) -> str:
+    """Return the id of the node with the data whose place the new copy takes, or ""."""
+    if not transfer.replaces:
+        return transfer.source_id
+    nodes = [copy.node_id for copy in Bindings(view).get(transfer.volumes[0]).copies]
+    return nodes[0] if len(nodes) == 1 else transfer.target_ids[0]
+
+
 def _users(view: View, transfer: Transfer) -> list[api.Task]:
-    return _holders(view, transfer.volumes, transfer.source_id) if transfer.source_id else []
+    """Return the tasks that must stop. An import does not wait for those of a lost node."""
+    node_id = _superseded(view, transfer)
+    if not node_id or (transfer.replaces and is_down(view.get(api.Node, node_id))):
+        return []
+    return _holders(view, transfer.volumes, node_id)
 
 
 def _can_be_stopped(view: View, task: api.Task, volumes: Sequence[str]) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import aclosing, nullcontext
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -27,7 +26,7 @@ async def test_only_a_container_with_processes_is_a_writer(
     }
     engine = Mock()
     engine.calls().get = AsyncMock(side_effect=lambda path, **query: responses[path])
-    read = api.VolumeOperation(action="READ", volume="data", transfer_id="move")
-    async with aclosing(VolumeData(engine, tmp_path).operate(read, AsyncMock())) as outputs:
-        with pytest.raises(TaskFailed, match="can write") if is_refused else nullcontext():
-            await anext(outputs)
+    send = api.VolumeOperation(action="SEND", volume="data", transfer_id="move", is_final=True)
+    publish = AsyncMock(side_effect=TaskFailed("it has begun"))
+    with pytest.raises(TaskFailed, match="can write" if is_refused else "it has begun"):
+        await VolumeData(engine, tmp_path, tmp_path).operate(send, AsyncMock(), publish)
