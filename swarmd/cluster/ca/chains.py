@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from itertools import pairwise, product
+from itertools import product
 from typing import NoReturn, TypeVar
 
 from cryptography import x509
@@ -213,23 +213,27 @@ def find_path(
 ) -> list[x509.Certificate]:
     """Return a path from the first of `chain` to one of `roots`, through the others of `chain`.
 
-    `chain` may come from an unauthenticated peer: the library limits the work of its search.
     Raises `CertificateExpired` if the leaf or a signer is not valid at `now`, `ChainError` if the
-    leaf cannot be a node's, and otherwise `UnknownAuthority`. The texts are those of Go.
+    leaf cannot be a node's, and otherwise `UnknownAuthority`. The texts are those of Go, followed
+    by the library's reason if it refuses a chain that one of the roots has signed.
     """
     leaf, *intermediates = chain[:CERTIFICATES_PER_CHAIN_MAX]
     _check_usage(leaf)
-    if not _valid_at(leaf, now):
-        _raise_expired(leaf, now)
+    check_times([leaf], now)
     if leaf in roots:
         return [leaf]
     if not roots:
         raise UnknownAuthority
     try:
         return _verifier(roots, now).verify(leaf, intermediates).chain
-    except verification.VerificationError:
-        _check_times_of_signers([leaf, *intermediates], roots, now)
-        raise UnknownAuthority from None
+    except verification.VerificationError as error:
+        # The library has one error for all causes, and callers act on two of them.
+        presented = [leaf, *intermediates]
+        trusted = [root for child, root in product(presented, roots) if is_signed_by(child, root)]
+        if not trusted:
+            raise UnknownAuthority from None
+        check_times([*intermediates, *trusted], now)
+        raise UnknownAuthority(f"{UnknownAuthority()} ({error})") from None
 
 
 def _verifier(roots: Sequence[x509.Certificate], now: float) -> verification.ClientVerifier:
@@ -254,13 +258,11 @@ def _check_signer(
         raise ValueError("the certificate may not sign others")
 
 
-def _check_times_of_signers(
-    chain: Sequence[x509.Certificate], roots: Sequence[x509.Certificate], now: float
-) -> None:
-    """Name an outdated signer of a chain that was refused, since the library's error does not."""
-    for certificate, signer in (*pairwise(chain), *product(chain, roots)):
-        if not _valid_at(signer, now) and is_signed_by(certificate, signer):
-            _raise_expired(signer, now)
+def check_times(certificates: Sequence[x509.Certificate], now: float) -> None:
+    """Raise `CertificateExpired`, with Go's text, for the first that is not valid at `now`."""
+    for certificate in certificates:
+        if not _valid_at(certificate, now):
+            _raise_expired(certificate, now)
 
 
 def is_signed_by(certificate: x509.Certificate, signer: x509.Certificate) -> bool:

@@ -15,9 +15,10 @@ from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.base.errors import Internal, InvalidArgument
 from swarmd.cluster.ca import chains, external, pem, root
-from swarmd.cluster.ca.certificates import RootCA
+from swarmd.cluster.ca.certificates import RootCA, new_key_and_csr, sign
 from swarmd.cluster.ca.errors import CAError
 from swarmd.cluster.ca.randomness import RandomSource
+from swarmd.cluster.model.names import MANAGER_ROLE
 
 NEW_ROOT_LIFE_MIN = 365 * 24 * 3600.0
 
@@ -102,7 +103,7 @@ async def start_root_rotation(
         old_urls = await asker.reachable_urls(current_cert, "current")
     if not request.cert:
         return await _without_cert(request, asker, old_urls, entropy)
-    return await _with_cert(request, asker, old_urls)
+    return await _with_cert(request, asker, old_urls, entropy)
 
 
 def _nothing_requested(current: api.RootCA, config: api.CAConfig) -> bool:
@@ -131,10 +132,12 @@ async def _without_cert(
 
 
 async def _with_cert(
-    request: _CARequest, asker: _ExternalCAClient, old_urls: list[str]
+    request: _CARequest, asker: _ExternalCAClient, old_urls: list[str], entropy: RandomSource
 ) -> api.RootCA:
     new = _desired(request)
-    if not request.key:
+    if request.key:
+        _check_issues_certificates(new, request.now, entropy)
+    else:
         await asker.reachable_urls(request.cert, "desired")
     if request.cert == request.current_cert:
         return _with_key(request)
@@ -169,6 +172,18 @@ def _desired(request: _CARequest) -> RootCA:
     if chains.validity(parsed[0])[1] < request.now + NEW_ROOT_LIFE_MIN:
         raise InvalidArgument("CA certificate expires too soon")
     return new
+
+
+def _check_issues_certificates(new: RootCA, now: float, entropy: RandomSource) -> None:
+    """Refuse a root whose certificates no node would accept, since its rotation would never end."""
+    _, csr = new_key_and_csr()
+    subject = chains.Subject("node", "swarm", (MANAGER_ROLE,))
+    try:
+        chains.verify(sign(new, csr, subject, now=now, entropy=entropy), new.pem, now)
+    except CAError as error:
+        raise InvalidArgument(
+            f"the desired CA certificate cannot issue node certificates: {error}"
+        ) from error
 
 
 def _keys_of(bundle: bytes) -> list[bytes]:

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from swarmd.base.clock import Clock
 from swarmd.cluster.ca import chains
-from swarmd.cluster.ca.errors import CertificateExpired, ChainError
+from swarmd.cluster.ca.errors import CertificateExpired
 from swarmd.transport.connections.clientchain import ALERTS
 from swarmd.transport.connections.relay import PrivateSocket, Relay
 from swarmd.transport.connections.tlsconnection import (
@@ -222,13 +222,11 @@ def _with_times(
     rejection: ssl.SSLError, chain: Sequence[x509.Certificate], roots_pem: bytes, now: float
 ) -> ssl.SSLError:
     """Return `rejection`, with SwarmKit's text that names the time if a certificate is outdated."""
-    if not chain:
-        return rejection
     try:
-        chains.find_path(chain, x509.load_pem_x509_certificates(roots_pem), now)
+        chains.check_times([*chain, *x509.load_pem_x509_certificates(roots_pem)], now)
     except CertificateExpired as expired:
         return ssl.SSLError(rejection.errno, expired.message)
-    except (ChainError, *chains.PARSE_ERRORS):
+    except chains.PARSE_ERRORS:
         pass  # an unverified chain may contain anything
     return rejection
 

@@ -128,6 +128,18 @@ async def test_given_root_with_key() -> None:
     assert result.last_forced_rotation == 1
 
 
+async def test_a_root_that_may_not_sign_the_names_of_nodes_is_refused() -> None:
+    model = NEW.certificates()[0]
+    builder = x509.CertificateBuilder(
+        *(model.subject, model.subject, model.public_key(), model.serial_number),
+        *(model.not_valid_before_utc, model.not_valid_after_utc, list(model.extensions)),
+    ).add_extension(x509.NameConstraints([x509.DNSName("corp.example")], None), critical=False)
+    limited = chains.to_pem(builder.sign(keys.load(key_of(NEW)), hashes.SHA256()))
+    cluster = World().cluster
+    with pytest.raises(InvalidArgument, match=r"cannot issue node certificates: .*name constraint"):
+        await start(cluster, spec_of(cluster, cert=limited, key=key_of(NEW)))
+
+
 async def rotating(world: World) -> api.Cluster:
     root_ca = await start(world.cluster, spec_of(world.cluster, cert=NEW.pem, key=key_of(NEW)))
     world.change_cluster(lambda draft: draft.root_ca.CopyFrom(root_ca))
