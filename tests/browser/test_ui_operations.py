@@ -64,9 +64,13 @@ def scene() -> Iterator[Scene]:
 
 
 @pytest.fixture(autouse=True)
-def close_profiles(scene: Scene) -> Iterator[None]:
+def clean_up(scene: Scene) -> Iterator[None]:
+    """Close the pages of a test and remove its services, also if it fails."""
     yield
     scene.browser.close_profiles()
+    for service in scene.lab.get("/services"):
+        if service["Spec"]["Name"] != "shop_web":
+            scene.manager.docker("service", "rm", service["ID"])
 
 
 @pytest.fixture
@@ -126,6 +130,7 @@ def test_the_page_offers_only_what_the_role_may_do(
     scene: Scene, name: str, rights: tuple[str, ...], shown: str, may_change: bool
 ) -> None:
     scene.lab.service(f"shop_{name}", "--replicas", "0")  # named like the stack's, but not of it
+    scene.lab.service("shop_app", "--label=com.docker.stack.namespace=shop")
     page = scene.sign_in(name, *rights)
     expect(page.locator("header .user")).to_have_text(f"Signed in as {name} {shown}")
     assert "join" not in views_of(page)
@@ -135,8 +140,8 @@ def test_the_page_offers_only_what_the_role_may_do(
     for view, text in ((f"topology/{node}", "Node m"), (scene.view_of(f"shop_{name}"), "uid=0")):
         expect(show(page, view)).to_contain_text(text, timeout=SOON)
         expect(page.locator("main button")).to_have_count(0)
-    own = show(page, scene.view_of("shop_web"))
-    expect(own.locator("h1")).to_have_text("shop_web")
+    own = show(page, scene.view_of("shop_app"))
+    expect(own.locator("h1")).to_have_text("shop_app", timeout=SOON)
     expect(own.get_by_role("button", name="Scale")).to_have_count(int(may_change))
     if may_change:
         own.get_by_role("button", name="Restart tasks").click()

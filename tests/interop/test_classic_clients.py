@@ -239,12 +239,12 @@ def test_all_that_is_done_to_a_container(walk: Walk, cli: str) -> None:
         assert "404 page not found" in refused.stderr
 
 
-def test_strategies(walk: Walk) -> None:
+def test_strategies(walk: Walk, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two more managers of the same nodes. Managers store nothing, so all show the same."""
     served = Files(walk.root / "ca/master.pem", walk.root / "ca/master-key.pem")
     tls = ["--tls", *tls_flags(walk.authority.ca, served)]
     for number, strategy in enumerate(("binpack", "random")):
-        walk.port = MANAGER_PORT + 1 + number
+        monkeypatch.setattr(walk, "port", MANAGER_PORT + 1 + number)
         # The first of two addresses, in the form that the variable accepts.
         hosts = f"tcp://{walk.master.ip}:{walk.port}, unix://{walk.root}/{strategy}.sock"
         args = ["manage", f"-strategy={strategy}", "--heartbeat=1s", *tls]
@@ -261,4 +261,3 @@ def test_strategies(walk: Walk) -> None:
         walk.docker("rm", *names)
         manager.terminate()
         assert manager.wait(20) == 0
-    walk.port = MANAGER_PORT

@@ -339,3 +339,5 @@ def test_an_engine_that_is_gone_is_told_and_the_swarm_goes_on(pair: Through) -> 
     assert pair.run("node", "ls").returncode == 0
     pair.engine.start()
     assert "busybox" in pair.out("images", "--format", "{{.Repository}}")
+    version = ("node", "ls", "--format", "{{.EngineVersion}}")
+    wait_until("the node names its engine", lambda: pair.out(*version).strip())

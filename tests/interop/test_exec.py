@@ -313,6 +313,7 @@ def test_a_worker_has_no_part_in_the_commands_and_stats_of_another(lab: Lab) -> 
     attacker.stop()
     with lab.lan.host("x").inside():
         asyncio.run(attack(own_id))
+    lab.remove_node("x")
 
 
 def test_stats_name_a_stock_node(lab: Lab) -> None:

@@ -22,7 +22,7 @@ ATTACK_SECONDS = 3.0
 MEMORY_BYTES_MAX = 150_000_000
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def swarm() -> Iterator[list[Daemon]]:
     """Three managers, of which the first leads, and a worker. All connect from 127.0.0.1."""
     with daemon_place() as place, ExitStack() as stack:

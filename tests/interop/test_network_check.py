@@ -40,6 +40,7 @@ def lab() -> Iterator[Lab]:
 
 @pytest.fixture(autouse=True)
 def healthy(lab: Lab) -> None:
+    lab.wait_running("web", 3)
     wait_until("no fault is left", lambda: not faults(lab, "m"), 90)
 
 
@@ -133,6 +134,7 @@ def test_join_names_a_closed_port(lab: Lab) -> None:
     worker = lab.nodes["w"]
     token = lab.manager.docker("swarm", "join-token", "-q", "worker").stdout.strip()
     worker.docker("swarm", "leave")
+    lab.remove_node("w")
     with dropping(lab, "w", "udp dport 4789"):
         shown = worker.ctl("join", "--token", token, f"{lab.manager.ip}:2377").stderr
     [warning] = (line for line in shown.splitlines() if line.startswith("WARNING"))

@@ -37,6 +37,15 @@ def lab() -> Iterator[Lab]:
         yield made
 
 
+@pytest.fixture(autouse=True)
+def remove_other_nodes(lab: Lab) -> Iterator[None]:
+    """Remove the nodes that a test has added, also if it fails."""
+    yield
+    for node in lab.get("/nodes"):
+        if node["Description"].get("Hostname") not in ("m", "w", "s"):
+            lab.remove_node(node["ID"])
+
+
 def fetch(lab: Lab, host: str, url: str) -> str:
     command = ["busybox", "timeout", "3", "busybox", "wget", "-qO-", url]
     return lab.lan.host(host).run(command, check=False).stdout.strip()
@@ -53,11 +62,13 @@ def attachments(lab: Lab) -> list[Any]:
 
 def test_published_stack_files_run_as_they_are(lab: Lab) -> None:
     lab.manager.docker("node", "update", "--availability=pause", "s")  # it cannot balance here
-    for case in CASES:
-        lab.deploy(case)
-    assert {case: lab.verdict(case) for case in CASES} == dict.fromkeys(CASES, "PASS")
-    lab.manager.docker("stack", "rm", *CASES)
-    lab.manager.docker("node", "update", "--availability=active", "s")
+    try:
+        for case in CASES:
+            lab.deploy(case)
+        assert {case: lab.verdict(case) for case in CASES} == dict.fromkeys(CASES, "PASS")
+    finally:
+        lab.manager.docker("stack", "rm", *CASES)
+        lab.manager.docker("node", "update", "--availability=active", "s")
 
 
 @pytest.mark.parametrize("name", ["web", "shop", "web.back"])

@@ -96,6 +96,17 @@ def ci(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pipeline]:
         assert "Traceback" not in node.log
 
 
+@pytest.fixture(autouse=True)
+def clean_up(ci: Pipeline) -> Iterator[None]:
+    """Remove the services and nodes of a test, also if it fails."""
+    yield
+    for service in ci.lab.get("/services"):
+        ci.lab.manager.docker("service", "rm", service["ID"])
+    for node in ci.lab.get("/nodes"):
+        if "ManagerStatus" not in node:
+            ci.lab.remove_node(node["ID"])
+
+
 def socket_of(lab: Lab, service: str) -> Path:
     [task] = lab.wait_running(service)
     return Path(f"/proc/{task['Status']['ContainerStatus']['PID']}/root/run/docker.sock")
@@ -244,5 +255,3 @@ def test_docker_engine_node_obeys_the_profile(ci: Pipeline) -> None:
     template = "--format={{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}"
     networks = engine.docker("inspect", template, lab.container("s", "shop_there")).stdout.split()
     assert networks == ["shop_outbound"] and not has_raw_sockets(lab, "shop_there", "s")
-    lab.manager.docker("service", "rm", "shop_there")
-    lab.manager.docker("node", "update", "--availability=pause", "s")

@@ -165,6 +165,20 @@ class Lab(ExitStack):
         node.docker("swarm", *command, "--advertise-addr", node.ip)
         self.nodes[node.name] = node
 
+    def remove_node(self, name: str) -> None:
+        """Remove a worker from the swarm, and wait until no task is meant to run there.
+
+        A node that has only left counts as ready for another minute, and still gets tasks.
+        """
+        node_id = self.get(f"/nodes/{name}")["ID"]
+        self.manager.docker("node", "rm", "--force", node_id)
+
+        def has_tasks() -> bool:
+            there = (task for task in self.get("/tasks") if task.get("NodeID") == node_id)
+            return any(task["DesiredState"] == "running" for task in there)
+
+        wait_until(f"{name} has no tasks", lambda: not has_tasks())
+
     def service(
         self, name: str, *options: str, on: str = "", script: str = WEB, image: str = "busybox"
     ) -> None:
