@@ -16,7 +16,7 @@ from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import SCHEDULE_LABEL
 from swarmd.base.schedule import MISPLACED, NOT_A_JOB, schedule_of
 from swarmd.base.timestamps import seconds, timestamp
-from swarmd.cluster.model.jobs import has_job_mode
+from swarmd.cluster.model.jobs import has_job_mode, job_size
 from swarmd.cluster.model.resourcekind import Reader, ResourceKind
 
 RUNNING, COMPLETE, FAILED, REPLACED = "running", "complete", "failed", "replaced"
@@ -125,7 +125,9 @@ def is_waiting_job(service: api.Service) -> bool:
     updates do not start a run.
     """
     waits = service.update_status.state == _COMPLETED and has_job_mode(service.spec)
-    return waits or is_scheduled(service.spec)
+    # An update by a Docker Engine clears the status, but runs nothing while the size is hidden.
+    is_hidden = job_size(service.spec).total != service.spec.replicated_job.total_completions
+    return waits or is_hidden or is_scheduled(service.spec)
 
 
 def check_schedule(spec: api.ServiceSpec) -> None:

@@ -33,7 +33,7 @@ class ServiceCalls(ObjectCalls):
         spec = request.spec
         skips_run = _pop_skip_run(spec)
         validate.check_service_spec(spec)
-        wanted = api.Service(id=self.new_id(), spec=spec)
+        wanted = api.Service(id=self.new_id(), spec=normalized(spec))
         wanted.spec_version.SetInParent()
         if has_job_mode(spec):
             wanted.job_status.job_iteration.SetInParent()
@@ -126,6 +126,7 @@ class ServiceCalls(ObjectCalls):
                 else:
                     _confirm(service, request.spec)
                 share_login(service.spec, service.previous_spec)
+            store_size(service.spec)  # a Docker Engine manager sends the stored form back
             if schedules.is_scheduled(stored.spec) or schedules.is_scheduled(service.spec):
                 schedules.keep_waiting(service, self.needs.clock.now())
             elif skips_run:

@@ -10,6 +10,8 @@ from swarmd.base.labels import SCHEDULE_LABEL, SKIP_RUN_LABEL
 from swarmd.cluster.model.jobs import job_size
 from swarmd.cluster.model.nodes import VERSION_LABEL
 from swarmd.cluster.model.revisions import recorded_spec
+from swarmd.cluster.model.schedules import is_waiting_job
+from swarmd.cluster.store import edit
 from tests.harness.manager.controlapi import PEER, ControlHarness, FakeMember, a_service_spec
 from tests.harness.manager.controlservices import create, refused, update, update_of, update_refused
 
@@ -107,3 +109,13 @@ async def test_replicated_job_has_no_completions_while_it_waits(
     assert recorded_spec(waiting.spec, harness.store.view().get) == job({})
     running = await update_to({})
     assert (running.spec, running.spec_version) == (job({}), waiting.spec_version)
+
+
+async def test_job_that_a_docker_engine_updated_without_a_run_waits_for_its_next_update() -> None:
+    harness = ControlHarness()
+    spec = a_service_spec("migrate", replicated_job=api.ReplicatedJob(total_completions=1))
+    spec.annotations.labels.update(RESTORED)
+    job = edit(await create(harness, spec))
+    job.ClearField("update_status")  # as SwarmKit does with each update
+    assert is_waiting_job(harness.committer.write(lambda tx: tx.update(job)))
+    assert not is_waiting_job(await update(harness, update_of(harness, job.id)))
