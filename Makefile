@@ -142,6 +142,7 @@ nightly: nightly-simulations nightly-labs nightly-suites ## Long tests: other dr
 nightly-simulations: setup
 	$(BIN)/pytest -q -n auto --hypothesis-profile=nightly tests/property tests/unit
 	nice $(BIN)/python -m tests.sim.nightly $(NIGHTLY)
+	nice $(BIN)/python -m tests.harness.services.datachaos $(SEED) 1000
 	$(BIN)/python -m tests.harness.faults.histories --runs $(HISTORIES) --seed $(SEED)
 	$(BIN)/python -m tests.harness.faults.histories --runs 10 --seed $(SEED) --managers 5
 	$(BIN)/python -m tests.harness.faults.histories --runs 3 --seed $(SEED) --managers 2 --engines 1 --seconds 60

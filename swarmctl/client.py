@@ -148,6 +148,8 @@ class Client:
         self._connection = _Connection(endpoint)
         self._last: Response | None = None
         self._version = api_version
+        self.warned: set[str] = set()
+        """The daemon's warnings that a deploy has shown. Clones share them."""
 
     @property
     def api_version(self) -> str:
@@ -158,7 +160,9 @@ class Client:
 
     def clone(self) -> Client:
         """Return a second client for the same daemon, for use while this one reads a response."""
-        return Client(self.endpoint, self.api_version)
+        other = Client(self.endpoint, self.api_version)
+        other.warned = self.warned
+        return other
 
     def supports(self, major: int, minor: int) -> bool:
         """Whether the API version in use is at least this one."""

@@ -55,7 +55,7 @@ jobs:
     steps:
       - run: >-
           apt-get update -qq && apt-get install -y -qq --no-install-recommends ca-certificates git python3
-          aardvark-dns bzip2 catatonit docker-registry e2fsprogs mmdebstrap netavark pgbouncer podman postgresql
+          aardvark-dns bindfs bzip2 catatonit docker-registry e2fsprogs mmdebstrap netavark pgbouncer podman postgresql
           qemu-system-x86 systemd-container xz-utils
       - uses: actions/checkout@v4
         with:

@@ -172,16 +172,6 @@ def restore(client: Client, options: Options, path: str) -> None:
     else:
         echo("All join tokens of the backup are replaced or revoked: see 'swarmctl join-token'.")
     warn("WARNING: nodes that were removed since the backup are members again.")
-    with suppress(CliError):
-        if client.get("/swarmd/volumes").json():
-            warn(
-                "WARNING: a volume that was moved or released since the backup is bound to its OLD "
-                "copy again. New tasks wait for your choice if a node reports a new copy. They "
-                "do NOT wait if that node is down, is a former manager or a Docker Engine, or had "
-                "a copy at the time of the backup; nor do tasks that were starting then. In these "
-                "cases, scale the services to 0 now, and run "
-                "`swarmctl volume release VOLUME --node NODE` with the node of the newer copy."
-            )
     with suppress(CliError):  # the restore has still succeeded
         if names := [user["Name"] for user in client.get("/swarmd/users").json()]:
             listed = ", ".join(names)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Mapping, Sequence
 from typing import Any
+from urllib.parse import quote
 
 import click
 
@@ -13,7 +15,7 @@ from swarmctl.client import Client
 from swarmctl.commands import volumedata
 from swarmctl.commands.lookup import node_names, own_node, path_of, volume_names
 from swarmctl.errors import ApiError, CliError, ConnectError, only_swarmd
-from swarmctl.humanize import printable
+from swarmctl.humanize import ago, printable
 from swarmctl.options import complete_from, format_option, list_format_option, pass_client
 from swarmctl.output import Listing, echo, print_objects, warn
 from swarmctl.prompt import confirmed
@@ -24,7 +26,14 @@ Json = dict[str, Any]
 
 _KIND = "swarmd/volume"  # its path is /swarmd/volumes
 _SIZES = {"sizes": "1"}
-_TITLES = {"Name": "NAME", "Node": "NODE", "State": "STATE", "Size": "SIZE", "UsedBy": "USED BY"}
+_TITLES = {
+    "Name": "NAME",
+    "Node": "NODE",
+    "State": "STATE",
+    "Size": "SIZE",
+    "UsedBy": "USED BY",
+    "LastUsed": "LAST USED",
+}
 _LISTING = Listing({**_TITLES, "NodeID": "NODE ID"}, _TITLES, {})
 
 
@@ -58,14 +67,20 @@ def ls(client: Client, output_format: str, quiet: bool) -> None:
 
 
 def _row(found: Json, copy: Json) -> Struct:
-    state = "other copy" if any(other["Bound"] for other in found["Copies"]) else "not bound"
-    state = "bound" if copy["Bound"] else state
+    state = copy.get("State") or ("current" if copy["Bound"] else "not bound")  # as from 0.2.0
     if copy["NodeState"] != "ready":
         state += f" (node {copy['NodeState']})"
     fields = {"Name": found["Name"], "Node": copy["Hostname"], "NodeID": copy["NodeID"]}
     fields["Size"] = "N/A" if copy.get("Size") is None else size_text(copy["Size"])
+    fields["LastUsed"] = _last_used(copy)
     users = ", ".join(copy["Services"] or copy["Tasks"])
     return Struct("*volume.volumeContext", fields | {"State": state, "UsedBy": users})
+
+
+def _last_used(copy: Json) -> str:
+    if copy["Tasks"] and copy["NodeState"] != "down":
+        return "now"
+    return ago(copy["LastUsed"], time.time()) if copy.get("LastUsed") else "unknown"
 
 
 @volume.command()
@@ -96,42 +111,44 @@ def inspect(client: Client, names: Sequence[str], output_format: str) -> None:
     "--node",
     metavar="NODE",
     shell_complete=complete_from(node_names),
-    help="Bind the volume to this node, and use the copy that it has.",
+    help="Use the copy on this node. With --empty, create the new volume there.",
 )
+@click.option("--empty", is_flag=True, help="Go on without the data, with a new, empty volume.")
 @click.argument("name", metavar="VOLUME", shell_complete=complete_from(volume_names))
 @pass_client
-def release(client: Client, name: str, node: str | None, force: bool) -> None:
-    """Release a volume from its node, so that its tasks can start on another node.
+def release(client: Client, name: str, node: str | None, empty: bool, force: bool) -> None:
+    """Choose another copy of a volume for its tasks, or let them start with an empty one.
 
-    No data is copied or deleted.
+    No data is copied or deleted. VOLUME can also be the path of a host directory.
     """
-    path, request = f"{path_of(_KIND, name)}/release", {"Node": own_node(client, node or "")}
+    path = f"/swarmd/volumes/{quote(name, safe='')}/release"
+    request = {"Node": own_node(client, node or ""), "Empty": empty}
     with only_swarmd("release a volume"):
         if not force:
             plan = client.post(path, request | {"DryRun": True}).json()
-            if not confirmed(_question(client, name, node, plan)):
+            if not confirmed(_question(client, name, None if empty else node, plan)):
                 raise CliError(f"volume {name} was not released")
         client.post(path, request)
     echo(name)
 
 
 def _question(client: Client, name: str, node: str | None, plan: Json) -> str:
-    released = {copy["NodeID"]: copy["Hostname"] for copy in plan["Released"]}
-    copies = [
+    """Describe a request to use the copy on `node`, or without one to start empty."""
+    listed = (
         copy for found in _volumes(client) if found["Name"] == name for copy in found["Copies"]
+    )
+    used = {copy["NodeID"]: f" (last used: {_last_used(copy)})" for copy in listed}
+    lines = [
+        f"The data of {name} on {copy['Hostname']}{used.get(copy['NodeID'], '')} will no longer "
+        "be used."
+        for copy in plan["Released"]
     ]
-    others = {c["NodeID"]: c["Hostname"] for c in copies if c["NodeID"] not in released}
-    lines = [f"The data of {name} on {host} will no longer be used." for host in released.values()]
-    if plan["NodeID"] in others:
-        lines.append(f"Tasks will use the copy of {name} on {node}.")
+    if node and plan["NodeID"] in used:
+        lines.append(f"Tasks will use the copy of {name} on {node}{used[plan['NodeID']]}.")
     elif node:
         lines.append(
-            f"No copy is known on {node}. If it has none, tasks start with an EMPTY volume."
+            f"No copy is known on {node}. If it has none, tasks may start with an EMPTY one."
         )
-    elif others:
-        hosts = ", ".join(others.values())
-        lines.append(f"Tasks will start with an EMPTY volume, or with another copy (on {hosts}).")
-        lines.append("Use --node to choose.")
     else:
         lines.append("Tasks will start with an EMPTY volume.")
     return printable(f"WARNING! {' '.join(lines)}")
@@ -155,7 +172,9 @@ def warn_of_bound_volumes(client: Client, reference: str, state: str) -> None:
             if state == "removed":
                 warn(
                     f"WARNING: the volume {name} goes with node {reference}. Tasks that use it "
-                    f"wait until you run `swarmctl volume release {name}`"
+                    f"wait. If the host joins again, `swarmctl volume release {name} --node NODE` "
+                    f"keeps the data. If it is lost, run `swarmctl volume import --replace {name}` "
+                    f"with a backup, or `swarmctl volume release {name} --empty`"
                 )
             elif copy["Services"]:
                 warn(

@@ -172,6 +172,8 @@ def rm(client: Client, name: str, node: str | None, force: bool) -> None:
         raise CliError(printable(f"volume {name} is on {hosts}: choose one of them with --node"))
     [copy] = chosen
     question = f"WARNING! This deletes the data of {name} on {copy['Hostname']}."
+    if copy.get("State") in ("newest", "in doubt"):
+        question += " It may have data that NO OTHER COPY has."
     unbound = (
         f"{name} is then no longer bound there, and its services start with an EMPTY volume "
         "unless you import one or choose another copy."

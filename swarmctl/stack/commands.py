@@ -15,6 +15,7 @@ import click
 
 from swarmctl.clickext import Group
 from swarmctl.client import Client
+from swarmctl.commands.anonymous import warn_of_anonymous_volumes
 from swarmctl.commands.lookup import path_of, swarmd_version
 from swarmctl.commands.service import listing
 from swarmctl.commands.service.logs import log_options, print_logs
@@ -145,6 +146,8 @@ def deploy(client: Client, options: Options, name: str | None) -> None:
     api_version = tuple(map(int, client.api_version.split(".")))
     wanted = convert(project, api_version, has_docker_nodes=not all(map(swarmd_version, nodes)))
     release.execute(client, release.prepare_deploy(client, wanted, nodes, settings), settings)
+    if any(map(swarmd_version, nodes)) and not settings.dry_run:
+        warn_of_anonymous_volumes(client, [spec["Name"] for spec in wanted.services.values()])
 
 
 @stack.command()

@@ -159,6 +159,7 @@ def _apply_queued(
                 if later.kind == "service" and later.spec:
                     versions.point_to(step.kind, later.spec, step.name, step.name, response["ID"])
         for warning in response.get("Warnings") or ():
+            client.warned.add(warning)
             warn(warning)
 
 

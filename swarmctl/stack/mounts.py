@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Collection
+from itertools import permutations, product
 
 from swarmctl.commands.service.spec import omit_empty
 from swarmctl.paramtypes import size
 from swarmctl.stack.compose import Json
 from swarmctl.stack.context import Context
-from swarmd.base.labels import VOLUME_CONSTRAINTS_LABEL, VOLUME_GROUP_LABEL
+from swarmd.base.labels import (
+    HOST_FACILITY,
+    VOLUME_BINDING_LABEL,
+    VOLUME_CONSTRAINTS_LABEL,
+    VOLUME_GROUP_LABEL,
+    VOLUME_PATHS_LABEL,
+)
 
 _RECURSIVE = {
     "disabled": "NonRecursive",
@@ -35,42 +43,66 @@ def mounts(context: Context, key: str) -> list[Json]:
 
 
 def label_volume_groups(specs: Collection[Json]) -> None:
-    """Tell each service of the volumes that are mounted with its own, and of their constraints.
+    """Tell each service what the services that it shares data with mount, and their constraints.
 
     A backup service may mount the volumes of two others, or be pinned to a node, but be created
     after them. Without the labels, the scheduler would by then have put the volumes elsewhere.
     """
-    groups: dict[str, set[str]] = {}
+    sources = {spec["Name"]: _sources(spec) for spec in specs}
+    groups = {name: {name} for name in sources}
+    shared: dict[str, set[str]] = {name: set() for name in sources}
+    for name, other in permutations(filter(sources.get, sources), 2):
+        if common := _shared(sources[name], sources[other]):
+            shared[name] |= common
+            group = groups[name] | groups[other]
+            groups |= dict.fromkeys(group, group)
     for spec in specs:
-        group = {other for name in _single_volumes(spec) for other in groups.get(name, {name})}
-        groups |= dict.fromkeys(group, group)
-    for spec in specs:
-        own = _single_volumes(spec)
-        group = {other for name in own for other in groups[name]}
-        if others := group - own:
-            spec["Labels"][VOLUME_GROUP_LABEL] = ",".join(sorted(others))
-        sharers = (other for other in specs if group & _single_volumes(other))
-        if wanted := set().union(*map(_constraints, sharers)) - _constraints(spec):
-            spec["Labels"][VOLUME_CONSTRAINTS_LABEL] = ",".join(sorted(wanted))
+        name, labels = spec["Name"], spec["Labels"]
+        announced = {source for other in groups[name] for source in sources[other]}
+        announced -= sources[name].keys()
+        # A single task stays with its volumes anyway, so they need not be named.
+        announced |= {s for s in shared[name] if s.startswith("/") or not _is_single(spec)}
+        paths = {source for source in announced if source.startswith("/")}
+        sharers = (other for other in specs if other["Name"] in groups[name])
+        values = {
+            VOLUME_GROUP_LABEL: announced - paths,
+            VOLUME_PATHS_LABEL: paths,
+            VOLUME_CONSTRAINTS_LABEL: set().union(*map(_constraints, sharers)) - _constraints(spec),
+        }
+        labels.update({label: ",".join(sorted(items)) for label, items in values.items() if items})
+
+
+def _shared(own: dict[str, bool], other: dict[str, bool]) -> set[str]:
+    """Return those of the `own` sources that overlap one of the `other`, if either is written."""
+    return {
+        source
+        for source, theirs in product(own, other)
+        if (own[source] or other[theirs])
+        and (f"{source}/".startswith(f"{theirs}/") or theirs.startswith(f"{source}/"))
+    }
 
 
 def _constraints(spec: Json) -> set[str]:
     return set((spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or ())
 
 
-def _single_volumes(spec: Json) -> set[str]:
-    """Return the plain named volumes of a service that runs one task at a time."""
-    [(mode, size)] = (spec.get("Mode") or {"Replicated": {}}).items()
-    if mode.startswith("Global") or (size.get("Replicas") or size.get("MaxConcurrent") or 1) > 1:
-        return set()
-    return {
-        mount["Source"]
-        for mount in spec["TaskTemplate"]["ContainerSpec"].get("Mounts") or ()
-        if mount["Type"] == "volume"
-        and mount.get("Source")
-        and "{{" not in mount["Source"]
-        and not mount.get("VolumeOptions", {}).get("DriverConfig", {}).get("Options")
-    }
+def _is_single(spec: Json) -> bool:
+    [size] = (spec.get("Mode") or {"Replicated": {}}).values()
+    return bool((size.get("Replicas") or size.get("MaxConcurrent") or 1) == 1)
+
+
+def _sources(spec: Json) -> dict[str, bool]:
+    """Return the plain volumes and host paths that may bind a service, and if it writes to each."""
+    [mode], found = spec.get("Mode") or ["Replicated"], dict[str, bool]()
+    if mode.startswith("Global") or spec["Labels"].get(VOLUME_BINDING_LABEL) == "off":
+        return {}
+    for mount in spec["TaskTemplate"]["ContainerSpec"].get("Mounts") or ():
+        source = posixpath.normpath(mount.get("Source") or "/")
+        driver = mount.get("VolumeOptions", {}).get("DriverConfig", {})
+        is_plain = "{{" not in source and "," not in source and not driver.get("Options")
+        if mount["Type"] in ("volume", "bind") and is_plain and not HOST_FACILITY.fullmatch(source):
+            found[source] = found.get(source) or not mount.get("ReadOnly")
+    return found
 
 
 def file_mode(value: int | str) -> int:
@@ -106,9 +138,8 @@ def _bind_options(context: Context, path: str, entry: Json) -> Json:
     if source in relative:
         context.report.warn(
             path,
-            f"{source} is a path of this machine, but the task may run on another host, and "
-            "nothing is copied there. Use a config or a named volume, or tie the service to the "
-            "host that has the path with deploy.placement.constraints",
+            f"{source} is a path of this machine, and nothing is copied to other hosts. The task "
+            "needs a host that has the path; a config or a named volume would work on any",
         )
     if bind is None:
         return {}

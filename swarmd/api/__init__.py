@@ -36,6 +36,8 @@ from swarmd.api.pb.agentbroker_pb2 import (
     VolumeInput,
     VolumeOperation,
     VolumeOutput,
+    WatchNoticesRequest,
+    WatchNoticesResponse,
 )
 from swarmd.api.pb.audit_pb2 import AuditExcerpt, AuditQuery, AuditResponse
 from swarmd.api.pb.ca_pb2 import (
@@ -608,6 +610,8 @@ __all__ = [
     "WatchMessage",
     "WatchNamesRequest",
     "WatchNamesResponse",
+    "WatchNoticesRequest",
+    "WatchNoticesResponse",
     "WatchRequest",
     "WeightedPeer",
     "networkdb",

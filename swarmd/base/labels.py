@@ -33,6 +33,14 @@ VOLUME_BINDING_LABEL = "swarmd.volume-binding"
 VOLUME_GROUP_LABEL = "swarmd.volume-group"
 # Of a service: the constraints, separated by commas, of the services that share its volumes.
 VOLUME_CONSTRAINTS_LABEL = "swarmd.volume-constraints"
+# In the same way, the host paths that those services mount.
+VOLUME_PATHS_LABEL = "swarmd.volume-paths"
+# The engine label in which a node reports its data, as JSON: see `cluster.model.copies.Report`.
+REPORT_LABEL = "swarmd.copies"
+# Sources of bind mounts that describe a host or lead to its daemons. They never hold a task's data.
+HOST_FACILITY = re.compile(
+    r"/|/(proc|sys|run|var/run)(/.*)?|/dev(/shm)?|/etc/(localtime|timezone|machine-id)|.*\.sock(et)?"
+)
 CONDITIONS = ("started", "healthy", "completed")
 PRIVILEGES = ("devices", "gpus", "ipc", "pid", "privileged", "security-opt")
 ALLOW_LABEL_PREFIX = "swarmd.allow."

@@ -48,7 +48,6 @@ from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
 from swarmd.node.statedir import StateDir
 from swarmd.node.swarm import SwarmNode
 from swarmd.node.swarmstate import LocalNodeState
-from swarmd.node.volumes import VolumeReport
 from swarmd.transport.connections.descriptors import raise_limit
 from swarmd.transport.rpc.client import dial
 from swarmd.worker.agent.describe import host_description
@@ -189,7 +188,7 @@ def build(
         lambda: executor,
         network=network,
         requests=requests,
-        volumes=VolumeReport(client),
+        volumes=executor.local_data,
         former_tasks=FormerTasks(client, Records(records)),
     )
     readdress = partial(settings_at_start, config.advertise_addr, system_interfaces)
@@ -211,6 +210,7 @@ def build(
     )
     app.auditor = Auditor(app.context, requests)
     app.authenticator.roles = config.tls_roles
+    app.context.local_data = executor.local_data
     app.context.networks = NodeLocalNetworks(network)
     listeners = sockets.listeners()
     paths, tcp = unix_paths(config), tcp_listeners(config)

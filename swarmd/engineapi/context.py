@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol
 
 from msgspec import Struct, field
 
@@ -49,6 +50,16 @@ def why_no_manager(local: LocalState) -> HTTPError:
     return unavailable(texts.NOT_IN_SWARM_MANAGER_CALL)
 
 
+class NeededVolumes(Protocol):
+    """The volumes of this node that services need, even while no container has them."""
+
+    def is_needed(self, name: str) -> bool:
+        """True if a service that exists is bound to this node's copy of a volume."""
+
+    def holding(self) -> AbstractAsyncContextManager[None]:
+        """Make the engine regard those volumes as used. Raises `HTTPError`."""
+
+
 class Context(Struct):
     """The objects that all routes of the REST API share."""
 
@@ -63,6 +74,7 @@ class Context(Struct):
     sessions: UserSessions
     listeners: list[ListenerTLS] = field(default_factory=list)  # of the REST API, on TCP
     networks: LocalNetworks | None = None
+    local_data: NeededVolumes | None = None
     engine_facts: EngineFacts | None = None
     default_advertise: str = ""
     # Whether an entry of the engine's list of containers belongs to a task.

@@ -172,6 +172,10 @@ RULES: dict[tuple[str, str], Rule] = {
     ("POST", "/containers/{id}/restart"): _admin("container-restart"),
     ("POST", "/networks/{id}/connect"): _admin("network-connect"),
     ("POST", "/networks/{id}/disconnect"): _admin("network-disconnect"),
+    # The engine's volumes
+    ("POST", "/volumes/prune"): _admin("engine-change"),
+    ("POST", "/libpod/volumes/prune"): _admin("engine-change"),
+    ("DELETE", "/volumes/{id}"): _admin("engine-change"),
 }
 
 _ENGINE_READ = _admin("engine-read", audited=False)

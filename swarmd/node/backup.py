@@ -24,7 +24,6 @@ from swarmd.base.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarmd.cluster.ca import chains, envelope, keyfile
 from swarmd.cluster.ca.certificates import KeyPair, identity
 from swarmd.cluster.ca.keyfile import KEK, KeyFile
-from swarmd.cluster.model.restoredvolumes import mark_restored
 from swarmd.manager.raft.node import MemberFiles
 from swarmd.manager.raft.node.checkpoint import Checkpoint, Restored, decode, write_log
 from swarmd.node.autolock import unlock_key_of
@@ -158,7 +157,6 @@ def restore_backup(
         decryptor=envelope.decryptor(dek),
     )
     restored = contents.restored
-    mark_restored(restored.state.store)
     restored.snapshot.data = restored.state.SerializeToString()
     write_log(member_files, contents.raft_id, restored, entropy)
     kept = replace(

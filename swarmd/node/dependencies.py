@@ -12,9 +12,9 @@ from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.node.formertasks import FormerTasks
 from swarmd.node.identity import Dial
 from swarmd.node.network import NodeNetwork
-from swarmd.node.volumes import VolumeReport
 from swarmd.worker.agent import LocalEngine
 from swarmd.worker.executor import Executor
+from swarmd.worker.volumes.localdata import LocalData
 
 
 class NodeDeps(Struct, frozen=True):
@@ -30,5 +30,5 @@ class NodeDeps(Struct, frozen=True):
     tick_seconds: float = 1.0
     network: NodeNetwork | None = None
     requests: RequestLog | None = None  # other managers search it through this node's manager
-    volumes: VolumeReport | None = None
+    volumes: LocalData | None = None
     former_tasks: FormerTasks | None = None

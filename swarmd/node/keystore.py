@@ -11,6 +11,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from swarmd.base.entropy import Entropy
+from swarmd.base.files import sync_directory
 from swarmd.cluster.ca import chains, keyfile, keys, pem
 from swarmd.cluster.ca.certificates import Identity, KeyPair, identity
 from swarmd.cluster.ca.errors import CAError, InvalidKEK
@@ -81,7 +82,7 @@ class KeyStore:
         beside = statedir.read(self.state.cert_temp_path)
         if beside is not None and _fits(beside, key):
             os.replace(self.state.cert_temp_path, self.state.cert_path)
-            statedir.sync_directory(self.state.certificates)
+            sync_directory(self.state.certificates)
             return beside
         raise StateError(
             f"{self.state.cert_path} is missing, damaged, or does not belong to the node's key"
@@ -118,7 +119,7 @@ class KeyStore:
             statedir.write_atomically(self.state.cert_temp_path, cert, statedir.PUBLIC)
             self._write_key(file)
             os.replace(self.state.cert_temp_path, self.state.cert_path)
-            statedir.sync_directory(self.state.certificates)
+            sync_directory(self.state.certificates)
             self._cert_pem = cert
             return new
 

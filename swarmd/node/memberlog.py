@@ -18,12 +18,13 @@ from pathlib import Path
 
 from swarmd.base.aio import SerialExecutor
 from swarmd.base.errors import FailedPrecondition
+from swarmd.base.files import sync_directory
 from swarmd.cluster.model.managers import Remote
 from swarmd.manager.raft.membership.join import CannotJoin
 from swarmd.manager.raft.wal import RaftDisk
 from swarmd.node.keystore import KeyStore
 from swarmd.node.remotes import Remotes
-from swarmd.node.statedir import StateDir, StateError, sync_directory
+from swarmd.node.statedir import StateDir, StateError
 
 log = logging.getLogger(__name__)
 

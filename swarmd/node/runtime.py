@@ -32,6 +32,7 @@ from swarmd.node.managerrunner import ManagerRunner
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import NodeSettings, StateDir
 from swarmd.transport.rpc.tls import Credentials
+from swarmd.worker.agent.notices import follow_notices
 
 if TYPE_CHECKING:
     from swarmd.manager.manager import Manager
@@ -128,6 +129,9 @@ class NodeRuntime:
             tasks.spawn(self._save_remotes(), "node-remotes")
             if network := self._deps.network:
                 tasks.spawn(network.run(lambda: self._runner.settings, host.agent), "node-network")
+            if volumes := self._deps.volumes:
+                host.agent.run_in_sessions(partial(follow_notices, volumes.records))
+                tasks.spawn(volumes.run(host.agent.redescribe), "node-volumes")
             joins = is_manager and self._runner.must_join
             if joins and len(self.remotes) <= 1 and not self._state.may_be_member():
                 await host.discover_managers()  # before the first request to join

@@ -28,6 +28,7 @@ from msgspec import Struct
 from msgspec.structs import asdict, fields
 
 from swarmd.base.errors import SwarmError
+from swarmd.base.files import replace_durably, sync_directory
 from swarmd.cluster.model.managers import Remote
 
 PUBLIC, PRIVATE = 0o644, 0o600
@@ -292,20 +293,7 @@ def write_atomically(path: Path, data: bytes, mode: int) -> None:
     """
     if len(data) > STATE_BYTES_MAX:
         raise StateError(f"{path.name} would be larger than {STATE_BYTES_MAX} bytes")
-    temp = path.with_name(f".tmp-{path.name}")
-    fd = os.open(temp, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, mode)
-    try:
-        with os.fdopen(fd, "wb") as file:
-            os.fchmod(fd, mode)  # whatever the umask, or a file left by a crash
-            file.write(data)
-            file.flush()
-            os.fsync(fd)
-        os.replace(temp, path)
-    except BaseException:
-        with contextlib.suppress(OSError):
-            temp.unlink()
-        raise
-    sync_directory(path.parent)
+    replace_durably(path, data, mode)
 
 
 def _overwrite(path: Path, data: bytes) -> None:
@@ -325,15 +313,6 @@ def make_durably(path: Path, mode: int) -> None:
     for made in reversed(missing):
         with contextlib.suppress(PermissionError):  # a parent that cannot be listed
             sync_directory(made.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Write a directory's entries to disk, so that new and changed names survive a power cut."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
 
 
 def read(path: Path) -> bytes | None:

@@ -191,6 +191,19 @@ def _import(swarm: Swarm, archive: str) -> None:
         swarm.ctl("service scale --detach shop_db=1")
 
 
+def _prune_stopped(swarm: Swarm) -> None:
+    """Prune all volumes at swarmd's socket while the database has no container."""
+    try:
+        swarm.ctl("service scale shop_db=0")
+        swarm.run(
+            swarm.database_host,
+            "while docker ps --all --quiet --filter volume=shop_data | grep .; do sleep 1; done\n"
+            "docker --host unix:///run/swarmd/swarmd.sock volume prune --all --force",
+        )
+    finally:
+        swarm.ctl("service scale --detach shop_db=1")
+
+
 def _drain(swarm: Swarm, host: str, option: str) -> None:
     if option == "move-volumes" and host == swarm.database_host:
         _remove_old_copy(swarm, _others(host)[0])
@@ -315,6 +328,7 @@ EVENTS = {
     "move": Event(_move, (_TARGET,)),
     "start-move": Event(lambda swarm, target: _move(swarm, target, "--detach"), (_TARGET,)),
     "import": Event(_import, (("whole", "cut"),), is_planned=True),
+    "prune-stopped": Event(_prune_stopped),
     "promote": Event(_promote),
     "demote": Event(_demote, (HOST,)),
     "rejoin": Event(_rejoin, (HOST, ("manager", "worker")), is_planned=True),

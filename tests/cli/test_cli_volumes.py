@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from pathlib import Path
 from tarfile import REGTYPE
@@ -15,7 +16,8 @@ from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
 BOUND = {"NodeID": "id1", "Hostname": "w1", "NodeState": "down", "Bound": True, "Services": ["db"]}
 OTHER = {"NodeID": "id2", "Hostname": "w2", "NodeState": "ready", "Bound": False, "Services": []}
-DATA = {"Name": "data", "Copies": [BOUND | {"Tasks": []}, OTHER | {"Tasks": [], "Size": 2048}]}
+OLD = {"Tasks": [], "Size": 2048, "State": "outdated", "LastUsed": "2001-01-01T00:00:00Z"}
+DATA = {"Name": "data", "Copies": [BOUND | {"Tasks": []}, OTHER | OLD]}
 
 
 @pytest.fixture(autouse=True)
@@ -25,10 +27,10 @@ def volumes(daemon: FakeDaemon) -> None:
 
 def test_ls_marks_other_copies(run: Run) -> None:
     lines = [" ".join(line.split()) for line in run("volume", "ls").out.splitlines()]
-    assert lines == [
-        "NAME NODE STATE SIZE USED BY",
-        "data w1 bound (node down) N/A db",
-        "data w2 other copy 2KiB",
+    assert [re.sub(r"\d+ years", "N years", line) for line in lines] == [
+        "NAME NODE STATE SIZE USED BY LAST USED",
+        "data w1 current (node down) N/A db unknown",
+        "data w2 outdated 2KiB N years ago",
     ]
     assert run("volume", "ls", "-q").out == "data\n"
     assert json.loads(run("volume", "inspect", "data").out) == [DATA]
@@ -38,7 +40,7 @@ def test_ls_marks_other_copies(run: Run) -> None:
 @pytest.mark.parametrize(
     ("flags", "node_id", "typed", "consequence"),
     [
-        ([], "", "n", "EMPTY volume, or with another copy (on w2)"),
+        (["--empty"], "", "n", "start with an EMPTY volume"),
         (["--node", "w2"], "id2", "y", "will use the copy of data on w2"),
         (["--node", "w3"], "id3", "", "No copy is known on w3"),
     ],
@@ -48,9 +50,14 @@ def test_release_asks_first(
 ) -> None:
     daemon.on("POST", "/swarmd/volumes/data/release", {"Released": [BOUND], "NodeID": node_id})
     ran = run("volume", "release", *flags, "data", stdin=f"{typed}\n")
-    assert "The data of data on w1 will no longer be used" in ran.out and consequence in ran.out
+    assert (
+        "data on w1 (last used: unknown) will no longer be used" in ran.out
+        and consequence in ran.out
+    )
     releases = [body for body in daemon.bodies() if body and not body.get("DryRun")]
-    assert (ran.exit, releases) == ((0, [{"Node": "w2"}]) if typed == "y" else (1, []))
+    assert (ran.exit, releases) == (
+        (0, [{"Node": "w2", "Empty": False}]) if typed == "y" else (1, [])
+    )
 
 
 @pytest.mark.parametrize(("node", "is_named"), [("w1", True), ("id1", True), ("w2", False)])

@@ -17,14 +17,18 @@ from pathlib import Path
 from tarfile import REGTYPE
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.aio import alongside
+from swarmd.base.clock import SystemClock
+from swarmd.cluster.model.copies import CopyRecord, Notice, PathKind, RecordState
 from swarmd.worker.engine.base import TaskFailed
 from swarmd.worker.engine.client import EngineConnector
-from swarmd.worker.volumes import volumescripts
+from swarmd.worker.volumes import hostpaths, volumescripts
+from swarmd.worker.volumes.localdata import LocalData
 from swarmd.worker.volumes.volumedata import VolumeData
 from swarmd.worker.volumes.volumehelper import VolumeHelpers
 from tests.harness.archives import archive_of, hostile_archives
@@ -49,7 +53,10 @@ class Node:
         self.restart()
 
     def restart(self) -> None:
-        self.volumes = VolumeData(self.connector, self.folder / "marks", self.folder / "pipes")
+        self.local = LocalData(self.connector, self.folder / "copies.json", SystemClock())
+        self.volumes = VolumeData(
+            self.connector, self.local.records, self.folder / "marks", self.folder / "pipes"
+        )
 
     def name(self, volume: str) -> str:
         return self._prefix + volume
@@ -82,6 +89,7 @@ class Node:
 
         fields |= {"action": action, "volume": self.name(volume)}
         fields["transfer_id"] = "replace" if fields.get("replaces") else "create"
+        fields.setdefault("records", msgspec.json.encode({self.name(volume): CopyRecord("id", 1)}))
         await self.volumes.operate(api.VolumeOperation(**fields), data(), publish)
         self.left_out += facts.left_out
         return facts
@@ -125,6 +133,45 @@ def engine(request: pytest.FixtureRequest) -> Iterator[Engine]:
 @pytest.fixture
 def node(engine: Engine, tmp_path: Path) -> Node:
     return Node(engine, tmp_path)
+
+
+async def test_move_overwrites_a_spare_copy_but_none_that_was_bound(node: Node) -> None:
+    await node.create("source")
+    for state in (RecordState.RECEIVED, RecordState.CURRENT):
+        await node.copy("source", "moved")
+        records = msgspec.json.encode({node.name("moved"): CopyRecord("id", 2, state)})
+        await node.ask("KEEP", "moved", records=records)
+    node.restart()
+    await node.ask("DISCARD", "moved")
+    with pytest.raises(TaskFailed, match="not overwritten"):
+        await node.ask("RECEIVE", "moved")
+    assert (node.files("moved") / "old").read_text() == "rows"
+
+
+async def test_engine_regards_a_needed_volume_as_used_while_it_is_held(node: Node) -> None:
+    files, name = await node.create("needed"), node.name("needed")
+    await node.local.records.take_notice(Notice(needed={name: ["db"], node.name("gone"): ["db"]}))
+    before = describe(files)
+    async with node.local.holding():
+        assert node.engine.docker("volume", "rm", name, check=False).returncode
+    assert describe(files) == before and not node.files("gone").exists()
+    node.engine.docker("volume", "rm", name)
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+async def test_sources_of_bind_mounts_are_found_even_if_a_sandbox_hides_them(
+    node: Node, tmp_path: Path, is_hidden: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (root := tmp_path / "it's $private").mkdir(mode=0o700)
+    shell('mkdir empty full; touch file full/x; ln -s "$PWD/full" directory; chown 999 .', root)
+    if is_hidden:
+        monkeypatch.setattr(hostpaths, "look", lambda *_: PathKind.UNKNOWN)
+    wanted = {
+        f"{root}/{name}": PathKind(name) for name in ("empty", "directory", "file", "missing")
+    }
+    paths = hostpaths.HostPaths(node.connector)
+    await paths.survey(wanted, ())
+    assert paths.kinds == wanted
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SWARMD_TREES", "1"))))

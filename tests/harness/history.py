@@ -6,7 +6,8 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-BEFORE_VOLUME_BINDING = "01ba349a"
+BEFORE_VOLUME_BINDING = "01ba349a"  # the baseline of bench.placement
+VERSION_0_2_0 = "f5634629"
 
 
 def export_commit(commit: str, folder: Path) -> str | None:

@@ -256,7 +256,7 @@ def test_removed_volume_is_created_again_only_at_the_users_request(lab: Lab) -> 
     assert "rows" not in lab.engines["w"].docker("volume", "ls", "-q").stdout.split()
     manager = lab.manager
     assert isinstance(manager, Swarmd)
-    release = ("volume", "release", "--force", "rows")
+    release = ("volume", "release", "--force", "--empty", "rows")
     wait_until("it is released", lambda: not manager.ctl(*release, check=False).returncode, 60)
     lab.wait_running("rows")
 

@@ -102,13 +102,13 @@ def test_file_survives_updates_a_drain_and_a_new_deploy(lab: Lab, tmp_path: Path
     ctl(lab, *deploy)
     wait_for_starts(lab, "w", "shop_data", 5)
     assert "shop_data" not in lab.engines["m"].docker("volume", "ls", "-q").stdout
-    wait_for_listing(lab, "shop_data w bound 30B shop_db")
+    wait_for_listing(lab, "shop_data w current 30B shop_db now")
     assert json.loads(ctl(lab, "volume", "inspect", "shop_data").stdout)[0]["Copies"][0]["Bound"]
 
     warned = ctl(lab, "node", "update", "--availability=drain", "w").stderr
     assert "the volume shop_data is on node w" in warned
     wait_until("the task waits", lambda: reason in str(lab.get("/info")["Warnings"]))
-    ctl(lab, "volume", "release", "--force", "shop_data")
+    ctl(lab, "volume", "release", "--force", "--empty", "shop_data")
     wait_for_starts(lab, "m", "shop_data", 1)
     ctl(lab, "node", "update", "--availability=active", "w")
 
@@ -149,7 +149,7 @@ def test_volume_is_imported_moved_exported_and_removed(lab: Lab, tmp_path: Path)
     assert "Volume pg is on node m" in ctl(lab, "volume", "move", "pg", "m").stdout
     lab.wait_running("pg")
     assert describe(directory_of(lab, "m", "pg")) == wanted and lab.container("m", "pg")
-    wait_for_listing(lab, "pg m bound 683.6KiB pg pg w other copy 683.6KiB")
+    wait_for_listing(lab, "pg m current 683.6KiB pg now pg w outdated 683.6KiB")
     assert "volume rm pg --node w" in ctl(lab, "volume", "move", "pg", "w", check=False).stderr
     assert "is in use" in ctl(lab, "volume", "rm", "-f", "--node=m", "pg", check=False).stderr
     containers = ("ps", "--all", "--quiet", "--filter=volume=pg")

@@ -9,7 +9,7 @@ from tarfile import REGTYPE
 import pytest
 
 from tests.harness.archives import archive_of
-from tests.harness.history import BEFORE_VOLUME_BINDING, ROOT, export_commit
+from tests.harness.history import ROOT, VERSION_0_2_0, export_commit
 from tests.harness.lab.engines import gate, require_engine, wait_until
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.swarmds import Swarmd
@@ -38,9 +38,9 @@ def wait_for_error(manager: Swarmd, text: str) -> None:
     wait_until(f"the task says {text!r}", lambda: text in manager.ctl(*ps).stdout, 90)
 
 
-def test_upgrade_binds_the_volume_of_a_running_task_and_a_restore_keeps_it(tmp_path: Path) -> None:
+def test_upgrade_adopts_a_binding_and_a_restore_keeps_it(tmp_path: Path) -> None:
     require_engine(*PROGRAMS)
-    gate(export_commit(BEFORE_VOLUME_BINDING, tmp_path))
+    gate(export_commit(VERSION_0_2_0, tmp_path))
     with Lab() as lab:
         lab.start_engines("m", "w")
         m, w = daemons = [
@@ -50,20 +50,28 @@ def test_upgrade_binds_the_volume_of_a_running_task_and_a_restore_keeps_it(tmp_p
         for daemon in daemons:
             daemon.source = tmp_path
             lab.enter_swarm(lab.enter_context(daemon), manager=daemon is m)
-        m.ctl("node", "update", "--availability=pause", "m")
+        m.ctl("node", "update", "--availability=pause", "w")
         create_db(lab)
-        [task] = lab.wait_running("db")
-        m.ctl("node", "update", "--availability=active", "m")
-        assert m.ctl("volume", "ls", check=False).returncode, "this is not the old version"
+        wait_for_starts(lab, "m", "data", 1)
+        m.ctl("node", "update", "--availability=active", "w")
+        m.ctl("volume", "move", "data", "w", timeout=120)
+        wait_for_starts(lab, "w", "data", 2)
+        assert "State" not in lab.get("/swarmd/volumes/data")["Copies"][0], "not the old version"
 
-        for daemon in daemons:
-            daemon.source = ROOT
-            daemon.restart()
+        m.source = w.source = ROOT
+        m.restart()
+        update = ("service", "update", "-d", "--force", "db")
+        wait_until("the manager is back", lambda: not m.ctl(*update, check=False).returncode, 90)
+        wait_for_starts(lab, "w", "data", 3)  # on a worker that keeps no records yet
+        [task] = lab.wait_running("db")
+        w.restart()
 
         def listed() -> str:
             return " ".join(m.ctl("volume", "ls", check=False).stdout.split())
 
-        wait_until("the volume is bound", lambda: "data w bound 6B db" in listed(), 90)
+        wait_until("the volume is bound", lambda: "data w current 18B db" in listed(), 90)
+        wait_until("the old copy is marked", lambda: '"moved' in str(lab.get("/nodes/m")), 90)
+        m.ctl("volume", "rm", "--force", "--node=m", "data")
         assert lab.wait_running("db")[0]["ID"] == task["ID"]
 
         # Without a service, a task or its node, only the stored binding knows of the data.
@@ -72,15 +80,14 @@ def test_upgrade_binds_the_volume_of_a_running_task_and_a_restore_keeps_it(tmp_p
         w.stop()
         m.ctl("backup", "create", "--no-encryption", str(tmp_path / "backup"))
         m.ctl("leave", "--force")
-        restored = m.ctl("backup", "restore", f"--advertise-addr={m.ip}", str(tmp_path / "backup"))
-        assert "is bound to its OLD copy again" in restored.stderr
+        m.ctl("backup", "restore", f"--advertise-addr={m.ip}", str(tmp_path / "backup"))
         assert "the volume data goes with node w" in m.ctl("node", "rm", "--force", "w").stderr
         create_db(lab)
         wait_for_error(m, "volume data is on node w, which is removed")
         assert not lab.engines["m"].docker("volume", "ls", "-q").stdout
 
 
-def test_restore_after_a_move_waits_for_the_choice_of_a_copy(tmp_path: Path) -> None:
+def test_restore_after_a_move_uses_the_newest_copy(tmp_path: Path) -> None:
     require_engine(*PROGRAMS)
     with Lab() as lab:
         lab.start_engines("m", "w")
@@ -96,8 +103,6 @@ def test_restore_after_a_move_waits_for_the_choice_of_a_copy(tmp_path: Path) -> 
 
         m.ctl("leave", "--force")
         m.ctl("backup", "restore", f"--advertise-addr={m.ip}", str(tmp_path / "backup"))
-        wait_for_error(m, "volume data has a copy on w that the restored backup does not know")
-        m.ctl("volume", "release", "--force", "--node=w", "data")
         wait_for_starts(lab, "w", "data", 3)
         wait_for_starts(lab, "m", "data", 1)
 
@@ -176,6 +181,43 @@ def test_docker_engine_leader_is_named_in_info_and_takes_reports_within_the_sess
             assert (
                 "the leader is a Docker Engine" in manager.ctl("volume", *words, check=False).stderr
             )
+
+
+def test_task_that_a_docker_engine_leader_has_started_empty_does_not_take_the_binding() -> None:
+    require_engine(*PROGRAMS)
+    with Lab() as lab:
+        lab.start_engines("m", "w", "docker")
+        m = lab.node("m", manager=True, args=OPTIONS)
+        create_db(lab)
+        wait_for_starts(lab, "m", "data", 1)
+        lab.node("w", args=OPTIONS)
+        lab.stock("docker", manager=True)
+        docker = lab.engines["docker"].docker
+
+        def has_status(node: str, status: str) -> bool:
+            listed = docker("node", "ls", "--format={{.Hostname}} {{.ManagerStatus}}.", check=False)
+            return f"{node} {status}." in listed.stdout
+
+        wait_until("the engine is a manager", lambda: has_status("docker", "Reachable"), 90)
+        m.ctl("node", "update", "--availability=pause", "docker")
+        m.ctl("node", "demote", "m")
+        wait_until("it leads", lambda: has_status("docker", "Leader") and has_status("m", ""), 90)
+        docker("node", "update", "--availability=drain", "m")
+        ps = ("service", "ps", "--no-trunc", "db")
+        wait_until("w refuses", lambda: "is on another node" in docker(*ps).stdout, 90)
+        assert not lab.engines["w"].docker("volume", "ls", "-q").stdout
+        docker("node", "update", "--availability=pause", "w")
+        docker("node", "update", "--availability=active", "docker")
+        wait_for_starts(lab, "docker", "data", 1)
+
+        docker("node", "update", "--availability=active", "--role=manager", "m")
+        wait_until("m is a manager", lambda: has_status("m", "Reachable"), 90)
+        docker("node", "demote", "docker")
+        doubt = "volume data exists on the nodes docker, m"
+        wait_until("info warns", lambda: doubt in m.ctl("info", check=False).stderr, 90, 1)
+        m.ctl("volume", "release", "--force", "--node=m", "data")
+        wait_for_starts(lab, "m", "data", 2)
+        wait_for_starts(lab, "docker", "data", 1)
 
 
 def test_command_in_a_task_outlasts_a_new_report() -> None:

@@ -24,6 +24,10 @@ SCRIPTS = sorted(path for path in FIXTURES.glob("network-reports/*.sh") if path.
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.stem)
 def test_reported_fault_does_not_occur(script: Path, tmp_path: Path) -> None:
+    run_script(script, tmp_path)
+
+
+def run_script(script: Path, tmp_path: Path) -> None:
     require_engine(*PROGRAMS, "curl")
     if "Needs Docker Compose" in script.read_text():
         require_compose()

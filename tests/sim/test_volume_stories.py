@@ -165,6 +165,9 @@ def test_operator_chooses_among_the_copies_of_former_replicas() -> None:
     async def script(story: Story) -> None:
         await story.create("db", 10, replicas=2)
         nodes = ", ".join(story.nodes())
+        for node in map(edit, story.swarm.store.view().all(api.Node)):
+            node.description.engine.labels[LOCAL_VOLUMES_LABEL] = "data" * (node.id in nodes)
+            story.swarm.committer.now(lambda tx, node=node: tx.update(node))
         await story.update("db", 10, replicas=0)
         await story.update("db", 10, replicas=1)
         [error] = story.errors()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -17,7 +18,7 @@ from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.manager.agentbroker.operations import IDLE_TIMEOUT_SECONDS
 from swarmd.manager.agentbroker.transfers import SIZES_TIMEOUT_SECONDS
 from tests.harness.services.serviceinvariants import Broken
-from tests.harness.services.simtransfers import VOLUMES, TransferSwarm, play
+from tests.harness.services.simtransfers import VOLUMES, Disk, TransferSwarm, play
 
 FAULTS = ("leader", "source", "target", "full disk", "connection")
 
@@ -48,12 +49,11 @@ def check_fault(fault: str, phase: Phase, seed: int) -> None:
         has_moved = (await world.reaches(id)).phase is Phase.DONE
         target.is_full = False
         await asyncio.sleep(15)
+        # A source that was lost just after its hand-over reports that when it is back.
+        has_moved |= bool(world.disks["n0"].saved.copies["data"].moved_to)
         assert world.running() == ["n1" if has_moved else "n0"] * 2
         assert has_moved or fault not in ("leader", "connection") or phase is Phase.DISCARDING
         if not has_moved:
-            if phase is Phase.BINDING:  # The target may have kept a copy before it was lost.
-                for volume in VOLUMES:
-                    await remove(world, volume, "n1")
             assert (await world.reaches(await world.move("n1"))).error == ""
             await asyncio.sleep(5)
         assert world.running() == ["n1", "n1"]
@@ -90,6 +90,7 @@ def test_move_fails_when_its_silent_target_is_down(phase: Phase) -> None:
 
 def test_a_move_that_does_not_wait_for_the_tasks_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfers, "_users", lambda *_: [])
+    monkeypatch.setattr(Disk, "admit", AsyncMock())  # The source would notice it, too.
     with pytest.raises(ExceptionGroup) as raised:
 
         async def script(world: TransferSwarm) -> None:
@@ -112,7 +113,8 @@ def test_refusals_leave_the_tasks_running() -> None:
         world.disks["n1"].free_bytes = 1000
         assert "too little space" in (await world.reaches(await world.move("n1"))).error
         world.disks["n1"].free_bytes, world.disks["n1"].volumes["logs"] = -1, b"other"
-        assert "volume rm logs --node n1" in (await world.reaches(await world.move(""))).error
+        error = (await world.reaches(await world.move(""))).error
+        assert "data that no other copy has" in error and "volume rm" not in error
         assert world.swarm.store.view().all(api.Task) == before
         assert world.disks["n1"].volumes == {"logs": b"other"}
         await asyncio.sleep(transfers.KEEP_SECONDS + 1)

@@ -64,6 +64,7 @@ OWN_RULES = [
     Rule("TaskControl/SendExecInput", MANAGERS, True),
     Rule("TaskControl/GetStats", MANAGERS, True),
     Rule("AgentBroker/ListenRequests", NODES, True),
+    Rule("AgentBroker/WatchNotices", NODES, True),
     Rule("AgentBroker/AcceptExec", NODES, True),
     Rule("AgentBroker/PublishExecOutput", NODES, True),
     Rule("AgentBroker/ReportStats", NODES, True),

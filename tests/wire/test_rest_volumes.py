@@ -47,7 +47,8 @@ async def test_volume_in_use_is_listed_and_cannot_be_released(tmp_path: Path) ->
         assert volume == await rest.get("/swarmd/volumes/data")
         shown = [(c["Hostname"], c["Bound"], c["Services"], c["Tasks"]) for c in volume["Copies"]]
         assert shown == [("n0", True, ["db"], ["db.1"]), ("n1", False, [], [])]
-        assert "Scale db to 0 first" in (await post(rest, RELEASE, {}, 409))["message"]
+        assert "--empty starts without" in (await post(rest, RELEASE, {}, 409))["message"]
+        assert "Scale db to 0 first" in (await post(rest, RELEASE, {"Empty": True}, 409))["message"]
         await post(rest, "/swarmd/volumes/typo/release", {"Node": "n1"}, 404)
         await post(rest, RELEASE, {"Node": "typo"}, 404)
 

@@ -8,6 +8,16 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class WatchNoticesRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class WatchNoticesResponse(_message.Message):
+    __slots__ = ("notice",)
+    NOTICE_FIELD_NUMBER: _ClassVar[int]
+    notice: bytes
+    def __init__(self, notice: _Optional[bytes] = ...) -> None: ...
+
 class ListenRequestsRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -168,7 +178,7 @@ class TaskStats(_message.Message):
     def __init__(self, task_id: _Optional[str] = ..., name: _Optional[str] = ..., service_id: _Optional[str] = ..., usage: _Optional[_Union[Usage, _Mapping]] = ..., limits: _Optional[_Union[Usage, _Mapping]] = ...) -> None: ...
 
 class VolumeOperation(_message.Message):
-    __slots__ = ("action", "node_id", "volume", "transfer_id", "labels", "stack", "is_final", "replaces")
+    __slots__ = ("action", "node_id", "volume", "transfer_id", "labels", "stack", "is_final", "replaces", "records")
     class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         LIST: _ClassVar[VolumeOperation.Action]
@@ -180,6 +190,7 @@ class VolumeOperation(_message.Message):
         KEEP: _ClassVar[VolumeOperation.Action]
         DISCARD: _ClassVar[VolumeOperation.Action]
         REMOVE: _ClassVar[VolumeOperation.Action]
+        HAND_OVER: _ClassVar[VolumeOperation.Action]
     LIST: VolumeOperation.Action
     INSPECT: VolumeOperation.Action
     EXPORT: VolumeOperation.Action
@@ -189,6 +200,7 @@ class VolumeOperation(_message.Message):
     KEEP: VolumeOperation.Action
     DISCARD: VolumeOperation.Action
     REMOVE: VolumeOperation.Action
+    HAND_OVER: VolumeOperation.Action
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -204,6 +216,7 @@ class VolumeOperation(_message.Message):
     STACK_FIELD_NUMBER: _ClassVar[int]
     IS_FINAL_FIELD_NUMBER: _ClassVar[int]
     REPLACES_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
     action: VolumeOperation.Action
     node_id: str
     volume: str
@@ -212,7 +225,8 @@ class VolumeOperation(_message.Message):
     stack: str
     is_final: bool
     replaces: bool
-    def __init__(self, action: _Optional[_Union[VolumeOperation.Action, str]] = ..., node_id: _Optional[str] = ..., volume: _Optional[str] = ..., transfer_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., stack: _Optional[str] = ..., is_final: _Optional[bool] = ..., replaces: _Optional[bool] = ...) -> None: ...
+    records: bytes
+    def __init__(self, action: _Optional[_Union[VolumeOperation.Action, str]] = ..., node_id: _Optional[str] = ..., volume: _Optional[str] = ..., transfer_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., stack: _Optional[str] = ..., is_final: _Optional[bool] = ..., replaces: _Optional[bool] = ..., records: _Optional[bytes] = ...) -> None: ...
 
 class AcceptVolumeOperationRequest(_message.Message):
     __slots__ = ("operation_id",)
@@ -245,7 +259,7 @@ class VolumeOutput(_message.Message):
     def __init__(self, operation_id: _Optional[str] = ..., info: _Optional[_Union[VolumeFacts, _Mapping]] = ..., data: _Optional[bytes] = ..., is_busy: _Optional[bool] = ..., done: _Optional[bool] = ..., error: _Optional[str] = ...) -> None: ...
 
 class VolumeFacts(_message.Message):
-    __slots__ = ("sizes", "free_bytes", "labels", "has_options", "writers", "left_out")
+    __slots__ = ("sizes", "free_bytes", "labels", "has_options", "writers", "left_out", "is_spare")
     class SizesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -266,13 +280,15 @@ class VolumeFacts(_message.Message):
     HAS_OPTIONS_FIELD_NUMBER: _ClassVar[int]
     WRITERS_FIELD_NUMBER: _ClassVar[int]
     LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
+    IS_SPARE_FIELD_NUMBER: _ClassVar[int]
     sizes: _containers.ScalarMap[str, int]
     free_bytes: int
     labels: _containers.ScalarMap[str, str]
     has_options: bool
     writers: _containers.RepeatedScalarFieldContainer[str]
     left_out: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, sizes: _Optional[_Mapping[str, int]] = ..., free_bytes: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., has_options: _Optional[bool] = ..., writers: _Optional[_Iterable[str]] = ..., left_out: _Optional[_Iterable[str]] = ...) -> None: ...
+    is_spare: bool
+    def __init__(self, sizes: _Optional[_Mapping[str, int]] = ..., free_bytes: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., has_options: _Optional[bool] = ..., writers: _Optional[_Iterable[str]] = ..., left_out: _Optional[_Iterable[str]] = ..., is_spare: _Optional[bool] = ...) -> None: ...
 
 class PublishVolumeOutputResponse(_message.Message):
     __slots__ = ()

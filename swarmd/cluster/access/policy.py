@@ -55,7 +55,7 @@ _RESERVED_LABELS = ("swarmd.", "com.docker.swarm.")
 ALLOWED_LABELS = {
     "service": re.compile(
         r"swarmd\.(client-address|depends-on|job-size|rebalance|skip-run|socket"
-        r"|volume-(binding|constraints|group)|schedule(-catch-up|-overlap|-timezone)?)"
+        r"|volume-(binding|constraints|group|paths)|schedule(-catch-up|-overlap|-timezone)?)"
     ),
     "container": re.compile(
         rf"swarmd\.(profile|socket-limited|port-addresses|stop-delay|{'|'.join(labels.PRIVILEGES)})"
@@ -355,6 +355,8 @@ class _Checker:
         }
 
     def volume_group(self) -> Iterator[Need]:
+        paths = self._annotations.labels.get(labels.VOLUME_PATHS_LABEL, "").split(",")
+        yield from (_host_path(path, True) for path in paths if path)  # Nodes report on them.
         for name in _volume_group(self._annotations):
             if _VOLUME_NAME.fullmatch(name):
                 yield from self.name("volume", name, f"volume:{name}")

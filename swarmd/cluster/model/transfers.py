@@ -23,13 +23,13 @@ LEFT_OUT_MAX = 10
 
 
 class Phase(Enum):
-    """How far a transfer is. Before DONE, the binding and the source are unchanged."""
+    """How far a transfer is. Before the end of BINDING, the source stays the current copy."""
 
     CHECKING = "checking"  # The nodes are asked for sizes, free space and other copies.
     PRECOPYING = "precopying"  # A move copies the files while their tasks still run.
     STOPPING = "stopping"  # The tasks that have the volumes stop.
     COPYING = "copying"  # A move copies the difference, and an import extracts its archive.
-    BINDING = "binding"  # The target is told to keep its copies.
+    BINDING = "binding"  # The target keeps its copies, and then the source gives up its own.
     DISCARDING = "discarding"  # After a failure, the target is told to remove them.
     DONE = "done"
     FAILED = "failed"
@@ -79,6 +79,8 @@ class Transfer(Struct, frozen=True):
     error: str = ""
     replaces: bool = False
     left_out: tuple[str, ...] = ()
+    generation: int = 0
+    """That of the new copies, from BINDING on."""
 
     @property
     def has_ended(self) -> bool:

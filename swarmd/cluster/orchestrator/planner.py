@@ -10,6 +10,7 @@ from swarmd import api
 from swarmd.cluster.model import constraints, schedules
 from swarmd.cluster.model.moves import is_evicted, origin_of
 from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted, takes_tasks
+from swarmd.cluster.model.volumes import BINDINGS
 from swarmd.cluster.orchestrator import (
     attempts,
     global_,
@@ -80,6 +81,10 @@ class Orchestrator(Planner):
             return [obj.service_id] if obj.service_id and _needs_plan(event, obj, view) else []
         if isinstance(obj, api.Node) and view.count(api.Service):
             return _affected_by_node(event, obj, view)
+        if isinstance(obj, api.Resource) and BINDINGS.includes(obj):  # It may have made strays.
+            copies = binding.copies if (binding := BINDINGS.value_of(obj)) else ()
+            named = (view.named(api.Service, name) for copy in copies for name in copy.services)
+            return [service.id for service in named if service]
         if isinstance(obj, api.Resource):
             return schedules.service_ids(obj)
         return []

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 
+from msgspec.structs import replace
+
 from swarmd import api
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, fits_same_tasks, is_wanted
@@ -19,7 +21,7 @@ from swarmd.cluster.scheduler.csi import Volumes
 from swarmd.cluster.scheduler.filters import Filter, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, Order, version_of
 from swarmd.cluster.scheduler.spread import Rank, Spread, levels_of
-from swarmd.cluster.store import View, edit
+from swarmd.cluster.store import View, edit, slot_key
 
 # The status messages of tasks, as Docker Engine writes them.
 ASSIGNED = "scheduler assigned task to node"
@@ -27,6 +29,7 @@ CONFIRMED = "scheduler confirmed task can run on preassigned node"
 PENDING = "pending task scheduling"
 
 _State = api.TaskState
+_CAPACITY_FILTERS = ("resources", "ports", "replicas")
 
 
 class Draft:
@@ -48,7 +51,7 @@ class Draft:
         """How often a node was checked for a group of tasks. This is the cost of the plan."""
         self._volumes = Volumes(view)
         self.bindings = self._volumes.local
-        self._bound: dict[str, None] = {}  # the local volumes of the assigned tasks, in order
+        self._bound: dict[str, None] = {}  # the sources whose bindings this plan changes, in order
         self._new_id = new_id
         self._is_registering = False
         self._timestamp = timestamp(now)
@@ -83,7 +86,18 @@ class Draft:
 
     def filters_for(self, task: api.Task) -> list[Filter]:
         """Return the filters that a node must pass to run `task` beside the assigned tasks."""
-        return filters_for(task, self._volumes)
+        filters = filters_for(task, self._volumes)
+        if preferred := filters[0].preferred:
+            # The node of the slot's former task has room as soon as that task has stopped.
+            slot = self.view.by(api.Task, "slot", slot_key(task.service_id, task.slot))
+            busy = {other.node_id for other in slot if other.status.state <= _State.RUNNING}
+            lasting = [check for check in filters if check.name not in _CAPACITY_FILTERS]
+            if any(
+                first_failing_filter(lasting if id in busy else filters, self.nodes[id]) is None
+                for id in preferred & self.nodes.keys()
+            ):
+                filters[0] = replace(filters[0], accepts=lambda info: info.node.id in preferred)
+        return filters
 
     def check_nodes(self, filters: Sequence[Filter]) -> tuple[list[NodeInfo], Counter[Filter]]:
         """Return the nodes that pass all filters, and how many others each filter has refused."""
@@ -134,6 +148,8 @@ class Draft:
         The filters read only committed bindings, so one plan assigns one task for volumes that
         belong together. The first such plan of a swarm only registers the kind of resources.
         """
+        if not self._bound.keys().isdisjoint(volumes):
+            return False
         if self.view.named(api.Extension, BINDINGS.name) is not None:
             return not self._bound or self._bound.keys().isdisjoint(
                 self.bindings.companions(volumes)
@@ -185,30 +201,30 @@ class Draft:
         self._volumes.attach(changed, node)
         volumes = {use.id: self.view.get(api.Volume, use.id) for use in changed.volumes or ()}
         is_unchanged = partial(_is_unchanged, node, volumes)
-        if local := self.bindings.volumes_of(task):
-            return self._with_bindings(changed, local, is_unchanged)
+        if service := self.bindings.service_of(task):
+            return self._with_bindings(changed, service, is_unchanged)
         return Update(changed, is_unchanged)
 
     def _with_bindings(
-        self, task: api.Task, volumes: list[str], is_unchanged: Callable[[View], bool]
-    ) -> Together:
-        """Return the assignment of `task` and the bindings of its volumes as one change."""
-        service, bindings = self.view.get(api.Service, task.service_id), self.bindings
-        assert service is not None
+        self, task: api.Task, service: api.Service, is_unchanged: Callable[[View], bool]
+    ) -> Change:
+        """Return the assignment of `task` and the bindings of its data as one change."""
+        bindings, labels = volumerules.assign(self.bindings, service, task, self.now, self._new_id)
+        if labels:
+            task.annotations.labels.update(labels)
+        if not (volumes := [binding.volume for binding in bindings]):
+            return Update(task, is_unchanged)
         read = {key: BINDINGS.find(self.view, key) for key in map(binding_key, volumes)}
 
         def provided(view: View) -> bool:
             same = all(BINDINGS.find(view, key) == resource for key, resource in read.items())
             return same and is_unchanged(view) and not lock_reason(view, volumes)
 
-        task.annotations.labels.update(volumerules.task_labels(bindings, service, task))
         changes: list[Create | Update] = [Update(task, provided)]
-        for volume in volumes:
-            if not bindings.is_shared(volume, task.node_id):
-                is_new = not volumerules.locate(bindings, volume, service, task.slot)
-                binding = bindings.bind(volume, service, task.node_id, is_new=is_new)
-                changes += store_binding(self.view, binding, self._new_id)
-        self._bound.update(dict.fromkeys(volumes))
+        for binding in bindings:
+            changes += store_binding(self.view, binding, self._new_id)
+        if len(changes) > 1:
+            self._bound.update(dict.fromkeys(volumes))
         return Together(tuple(changes))
 
     def _with_status(

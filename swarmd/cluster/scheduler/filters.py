@@ -20,7 +20,7 @@ from swarmd.cluster.model.resources import HostPort
 from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.csi import Volumes, cluster_mounts
 from swarmd.cluster.scheduler.nodes import NodeInfo, host_ports
-from swarmd.cluster.scheduler.volumerules import Requirement
+from swarmd.cluster.scheduler.requirements import Requirement
 
 Check: TypeAlias = Callable[[NodeInfo], bool]
 
@@ -42,6 +42,8 @@ class Filter(Struct, frozen=True):
     many: str
     advice: str = ""
     """Only in the filter of a bound volume, whose `text` begins the reason of a waiting task."""
+    preferred: frozenset[str] = frozenset()
+    """The ids of the accepted nodes that come first, if one of them can run the task."""
 
     def explain(self, count: int) -> str:
         """Return the text that says why `count` nodes were refused."""
@@ -127,7 +129,7 @@ def _binding(requirement: Requirement) -> Filter:
 
     text = requirement.reason
     many = text.replace("{", "{{").replace("}", "}}")
-    return Filter("binding", accepts, text, text, many, requirement.advice)
+    return Filter("binding", accepts, text, text, many, requirement.advice, requirement.preferred)
 
 
 def _ready(task: api.Task) -> Filter:

@@ -9,11 +9,13 @@ from swarmd import api
 from swarmd.cluster.model.moves import origin_of
 from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.model.transfers import lock_reason
+from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.csi import cluster_mounts
 from swarmd.cluster.scheduler.draft import Draft
 from swarmd.cluster.scheduler.explanations import NO_NODE, RefusalCache, no_node
 from swarmd.cluster.scheduler.filters import Demands, Filter, demands_of, first_failing_filter
-from swarmd.cluster.scheduler.handover import handover_wait
+from swarmd.cluster.scheduler.handover import handover_wait, report_wait
+from swarmd.cluster.scheduler.mounts import slots_of
 from swarmd.cluster.scheduler.nodes import NodeInfo, version_of
 from swarmd.cluster.scheduler.spread import levels_of
 from swarmd.cluster.scheduler.successors import Successors
@@ -30,7 +32,7 @@ class Placer:
         self.has_partial_reasons = False
         """True if the reason in some task names only the nodes that this plan has filled."""
         self.has_bound_tasks = False
-        """True if a task with a bound volume was among the waiting ones."""
+        """True if a task with a mount was among the waiting ones."""
         self.has_deferred = False
         """True if such a task was left to the next plan."""
         self.wait_ends: list[float] = []
@@ -49,16 +51,23 @@ class Placer:
         service = self._draft.view.get(api.Service, group[0].service_id)
         if group[0].service_id and service is None:
             return  # The service was removed, and its tasks will be removed too.
-        if not group[0].spec.container.mounts:
+        bindings = self._draft.bindings
+        if service is None or bindings.service_of(group[0]) is None:
             self._place_equal(group, service)
+            return
+        self.has_bound_tasks = True
+        if wait := report_wait(bindings, service, group[0], self._draft.now):
+            self._draft.explain(group, wait.reason)
+            self.wait_ends.append(wait.until)
             return
         unbound = []
         for task in group:  # Bound tasks are not equal: each slot may have its own volume.
-            if not (volumes := self._draft.bindings.volumes_of(task)):
+            if sources := volumerules.bound_sources(bindings, service, task.spec, task.slot):
+                self._place_bound(task, service, sources)
+            elif len(slots_of(service)) > 1:
+                self._place_equal([task], service)
+            else:
                 unbound.append(task)
-                continue
-            self.has_bound_tasks = True
-            self._place_bound(task, service, volumes)
         self._place_equal(unbound, service)
 
     def _place_bound(self, task: api.Task, service: api.Service | None, volumes: list[str]) -> None:
@@ -137,7 +146,7 @@ class Placer:
 
     def _demands(self, task: api.Task) -> Demands | None:
         """Return the key of a task in the `RefusalCache`. One that is bound to a node has none."""
-        return None if self._draft.bindings.volumes_of(task) else demands_of(task)
+        return None if volumerules.requirement(self._draft.bindings, task) else demands_of(task)
 
 
 class _Group:

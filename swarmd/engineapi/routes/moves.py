@@ -26,6 +26,7 @@ from swarmd.cluster.access.principal import Role
 from swarmd.cluster.controllers.moves.drain import DrainProgress, Step, drains
 from swarmd.cluster.controllers.moves.moving import is_live
 from swarmd.cluster.controllers.moves.rebalance import Preview, local_data, preview
+from swarmd.cluster.controllers.volumes.volumes import paths_only_on
 from swarmd.cluster.model import moves
 from swarmd.cluster.model.moves import DRAIN_TIMEOUT_SECONDS, REBALANCES, Rebalance, RebalanceState
 from swarmd.cluster.model.names import node_name, placed_name, slot_name
@@ -48,7 +49,8 @@ _CANNOT = (
 )
 _BOUND_VOLUMES = (
     "node {} has volumes whose tasks cannot run on another node: {}. Nothing was changed. With "
-    "`swarmctl node drain --move-volumes`, the volumes move to other nodes first. With "
+    "`swarmctl node drain --move-volumes`, the volumes move to other nodes first; host paths "
+    "you must copy yourself. With "
     "`--leave-waiting`, these tasks stop and wait until the node is active again"
 )
 _PAUSED_WARNING = (
@@ -98,8 +100,9 @@ def _nanos_left(deadline: float, now: float) -> int | None:
 
 async def _data_left_behind(context: Context, node: api.Node) -> list[str]:
     tasks = (await context.control().list_tasks(filters={"node_ids": [node.id]})).tasks
+    staying = context.backend.read(lambda view: paths_only_on(view, node.id))
     unbound = context.backend.read(
-        lambda view: [t for t in tasks if not Bindings(view).volumes_of(t)]
+        lambda view: [t for t in tasks if t.id not in staying and not Bindings(view).volumes_of(t)]
     )
     return sorted(
         f"{slot_name(task)} has {data}, whose data does not move with it"

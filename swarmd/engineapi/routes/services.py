@@ -135,7 +135,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     warnings += apply_profile(call, spec, networks)
     reply = await control.create_service(spec=spec)
     call.subject = subject_of(reply.service)
-    warnings += volumes.deploy_warnings(context, spec, reply.service.id)
+    warnings += await volumes.deploy_warnings(context, spec, reply.service.id)
     warnings += network_warnings(context, call, spec, networks)
     warnings += names_warnings(networks.values())
     out: Json = {"ID": reply.service.id}
@@ -238,7 +238,7 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     _note_change(call, service, reply.service)
     warnings += update_warnings(control)
     if not rollback:
-        warnings += volumes.deploy_warnings(context, spec, service.id)
+        warnings += await volumes.deploy_warnings(context, spec, service.id)
         warnings += network_warnings(context, call, spec, networks)
         joined = networks.keys() - {item.target for item in service.spec.task.networks}
         warnings += names_warnings(networks[id] for id in sorted(joined))

@@ -85,7 +85,7 @@ async def import_volume(context: Context, call: RestCall) -> web.StreamResponse:
     replaces = call.query.get("replace") in ("1", "true")
     if replaces and call.principal.role is not Role.ADMIN:
         raise Forbidden(call, [Need(ADMIN, f"--replace deletes the data of volume {call.ident}")])
-    copies = context.backend.read(lambda view: Bindings(view).get(call.ident).copies)
+    copies = context.backend.read(lambda view: Bindings(view).get(call.ident).placed)
     if len(copies) > 1 and not call.query.get("node"):
         raise HTTPError(409, f"volume {call.ident} is bound to several nodes: choose with --node")
     default = copies[0].node_id if copies else context.backend.local().node_id

@@ -19,6 +19,7 @@ from swarmd.cluster.model.names import node_name, slot_name
 from swarmd.cluster.store import Action, Batch, Store, View
 from swarmd.manager.agentbroker.agents import Agents, not_listening, why_unreachable
 from swarmd.manager.agentbroker.execs import Exec, Execs
+from swarmd.manager.agentbroker.notices import Notices
 from swarmd.manager.agentbroker.operations import Operations
 from swarmd.transport.rpc.peer import Peer
 
@@ -32,7 +33,8 @@ NODE_LOST = "the connection to the task's node was lost"
 class _LeaderState:
     """The listening nodes and the commands in progress, during one leadership."""
 
-    def __init__(self) -> None:
+    def __init__(self, store: Store) -> None:
+        self.notices = Notices(store)
         self.agents = Agents()
         self.execs = Execs()
         self.operations = Operations()
@@ -43,6 +45,7 @@ class _LeaderState:
 
         A stream to a dead host can appear open for a long time.
         """
+        self.notices.on_batch(batch)
         if not (self.execs.by_id or self.operations.by_id) or api.Node not in batch.kinds:
             return
         for event in batch.events:
@@ -59,6 +62,7 @@ class _LeaderState:
 
     def close(self) -> None:
         self.closed.set()
+        self.notices.close()
         for operation in self.operations.by_id.values():
             operation.end(Unavailable(NOT_LEADING))
         for command in self.execs.by_id.values():
@@ -78,7 +82,7 @@ class AgentBroker:
 
     async def run(self, ready: asyncio.Event) -> None:
         """Serve while this manager leads; cancel this when it loses leadership."""
-        state = self._state = _LeaderState()
+        state = self._state = _LeaderState(self.store)
         unsubscribe = self.store.subscribe(state.on_batch)
         try:
             ready.set()
@@ -105,6 +109,13 @@ class AgentBroker:
                     yield await agent.requests.get()
             except ChannelClosed:
                 return
+
+    async def watch_notices(
+        self, request: api.WatchNoticesRequest, peer: Peer
+    ) -> AsyncIterator[api.WatchNoticesResponse]:
+        """Stream the notices for the caller's node, until this leadership ends."""
+        async for message in self.state.notices.watch(peer.node_id):
+            yield message
 
     async def accept_exec(
         self, request: api.AcceptExecRequest, peer: Peer

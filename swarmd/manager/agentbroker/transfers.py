@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 
+import msgspec
 from msgspec import Struct, field
 from msgspec.structs import replace
 
@@ -28,8 +29,7 @@ from swarmd.cluster.model.transfers import (
     abridged,
 )
 from swarmd.cluster.model.volumes import VOLUME_NAME
-from swarmd.cluster.scheduler.bindings import Bindings
-from swarmd.cluster.store import Transaction
+from swarmd.cluster.store import Transaction, View
 from swarmd.gocompat.units import size_text
 from swarmd.manager.agentbroker.agents import not_listening
 from swarmd.manager.agentbroker.operations import (
@@ -195,10 +195,9 @@ class VolumeControl:
             lambda tx: transfers.advance(tx, transfer, event, self._new_id)
         )
 
-    def is_bound(self, volume: str, node_id: str) -> bool:
-        """True if a volume is bound to its copy on a node."""
-        copies = Bindings(self._store.view()).get(volume).copies
-        return any(copy.node_id == node_id for copy in copies)
+    def view(self) -> View:
+        """Return the leader's present state."""
+        return self._store.view()
 
     @asynccontextmanager
     async def operate(self, request: api.VolumeOperation) -> AsyncIterator[Operation]:
@@ -256,6 +255,8 @@ class _Run:
                 else:
                     for volume in self._transfer.volumes:
                         await _STEPS[phase](self, volume)
+                if phase is Phase.BINDING and self._transfer.source_id:
+                    await self._hand_over()
             except SwarmError as error:
                 self._transfer = replace(
                     self._transfer, error=self._transfer.error or error.message
@@ -278,6 +279,9 @@ class _Run:
         request = api.VolumeOperation(action=action, node_id=node_id, volume=volume, labels=labels)
         request.transfer_id, request.replaces = self._transfer.id, self._transfer.replaces
         request.is_final = self._transfer.phase is Phase.COPYING
+        if self._transfer.phase is Phase.BINDING:
+            records = transfers.new_records(self._control.view(), self._transfer, node_id)
+            request.records = msgspec.json.encode(records)
         return self._control.operate(request)
 
     async def _choose_target(self) -> None:
@@ -287,8 +291,8 @@ class _Run:
                 info = await source.result()
             if volume not in info.sizes:
                 raise FailedPrecondition(
-                    f"node {source.hostname} has no volume {volume}. To give up its binding, run "
-                    f"`swarmctl volume release {volume}`"
+                    f"node {source.hostname} has no volume {volume}. To go on without it, run "
+                    f"`swarmctl volume release {volume} --empty`"
                 )
             if info.has_options:
                 raise FailedPrecondition(
@@ -312,14 +316,15 @@ class _Run:
         for volume in self._transfer.volumes:
             async with self._operate(_Action.INSPECT, node_id, volume) as target:
                 info, host = await target.result(), target.hostname
-            if volume in info.sizes and not self._transfer.replaces:
+            may_exist = info.is_spare if self._transfer.source_id else self._transfer.replaces
+            if volume in info.sizes and not may_exist:
                 if not self._transfer.source_id:
                     raise FailedPrecondition(
                         f"volume {volume} exists on node {host}. {transfers.USE_REPLACE}"
                     )
                 raise FailedPrecondition(
                     f"node {host} has another copy of volume {volume}, which is not overwritten. "
-                    f"If you no longer need it, run `swarmctl volume rm {volume} --node {host}`"
+                    + transfers.advice_on_copy(self._control.view(), volume, node_id)
                 )
             if 0 <= info.free_bytes < needed:
                 raise FailedPrecondition(
@@ -384,12 +389,14 @@ class _Run:
         async with self._operate(_Action.KEEP, self._transfer.target_ids[0], volume) as target:
             await target.result()
 
+    async def _hand_over(self) -> None:
+        source_id, volume = self._transfer.source_id, self._transfer.volumes[0]
+        async with self._operate(_Action.HAND_OVER, source_id, volume) as source:
+            await source.result()
+
     async def _discard(self, volume: str) -> None:
-        [node_id] = self._transfer.target_ids
-        # An operator may have chosen the new copy with `volume release`.
-        if not (self._transfer.source_id and self._control.is_bound(volume, node_id)):
-            async with self._operate(_Action.DISCARD, node_id, volume) as target:
-                await target.result()
+        async with self._operate(_Action.DISCARD, self._transfer.target_ids[0], volume) as target:
+            await target.result()
 
 
 _STEPS = {

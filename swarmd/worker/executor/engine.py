@@ -52,8 +52,9 @@ from swarmd.worker.executor.status import container_of, finished_at, stopped_fro
 from swarmd.worker.networks.endpoints import Endpoints
 from swarmd.worker.networks.networks import with_networks
 from swarmd.worker.networks.tasknetworks import TaskNetworks
+from swarmd.worker.volumes.localdata import LocalData
 from swarmd.worker.volumes.volumedata import VolumeData
-from swarmd.worker.volumes.volumes import check_existing_volumes, create_volumes
+from swarmd.worker.volumes.volumes import create_volumes
 
 T = TypeVar("T")
 # Maximum seconds to wait for the engine to stop a container. After that, the request is repeated.
@@ -98,8 +99,12 @@ class EngineExecutor:
         self._clock = clock
         self._networks = networks or TaskNetworks(engine, Endpoints.without_service())
         self._api_sockets = api_sockets or {}
+        self.local_data = LocalData(engine, records.with_name("copies.json"), clock)
         self._volumes = VolumeData(
-            engine, records.with_name("unfinished-volumes"), files.beside("pipes")
+            engine,
+            self.local_data.records,
+            records.with_name("unfinished-volumes"),
+            files.beside("pipes"),
         )
         self._allowed_privileges = allowed_privileges
         # When the events were last asked for again, as after a restart of the engine; at first 0.
@@ -117,7 +122,7 @@ class EngineExecutor:
             on_exit.callback(self._engine.forget_dialect)
             calls = self._calls()
             # No label filter: Podman sends no events for a label without a value.
-            filters = {"type": ["container", "network"]}
+            filters = {"type": ["container", "network", "volume"]}
             # Request events from now on, so that none is lost before the engine reads the request.
             target = calls.target("/events", filters=filters, since=int(self._clock.now()))
             self._followed_at = self._clock.now() if self._followed_at is not None else 0.0
@@ -126,6 +131,9 @@ class EngineExecutor:
             async with aclosing(calls.lines("GET", target)) as events:
                 async for event in events:
                     if str(event.get("Action")).partition(":")[0] in _EXEC_ACTIONS:
+                        continue
+                    if event.get("Type") == "volume":
+                        self.local_data.on_event(event)
                         continue
                     self._networks.attachments.on_event(event)
                     if id := task_of((event.get("Actor") or {}).get("Attributes") or {}):
@@ -190,7 +198,6 @@ class EngineExecutor:
                 files = with_host_owners(files, await self._calls().get("/info"))
         with translated():
             calls, dialect = self._calls(), await self._engine.dialect()
-            await check_existing_volumes(calls, task, spec)
         failure = await pull_image(calls, dialect, spec)
         self._records.put(task.id, ContainerRecord(task_name(task)))
         try:
@@ -208,6 +215,7 @@ class EngineExecutor:
             with translated():
                 body = await dialect.adapt_create_request(calls, spec, body)
                 await self._volumes.refuse_unfinished(spec)
+                await self.local_data.prepare(task, spec)
                 await create_volumes(calls, spec)
                 async with self._networks.prepared(task, spec) as endpoints:
                     connect_all = dialect.creates_with_all_networks
@@ -234,7 +242,8 @@ class EngineExecutor:
                 spec = await self._spec(task)
                 await self._volumes.refuse_unfinished(spec)
                 start = partial(self._calls().post, f"{_path(info)}/start")
-                await self._networks.start(task, spec, info, start)
+                async with self.local_data.starting(task, info):
+                    await self._networks.start(task, spec, info, start)
 
     async def stop(self, task: api.Task) -> None:
         """Send the stop signal, and SIGKILL after the grace period.
@@ -244,6 +253,7 @@ class EngineExecutor:
         await self._networks.drain(task)
         if info := await self._container(task):
             await self._stop(info)
+            await self.local_data.note_stop(task)
 
     def erase_secrets(self, task_id: str) -> None:
         """Erase the secrets and configs of a task that has ended. This needs no engine."""

@@ -32,6 +32,7 @@ from swarmd.worker.engine.base import Publish, TaskFailed
 from swarmd.worker.engine.client import EngineConnector, translated
 from swarmd.worker.engine.container import Json, task_of
 from swarmd.worker.volumes import volumescripts as scripts
+from swarmd.worker.volumes.copyrecords import CopyRecords
 from swarmd.worker.volumes.volumehelper import REMOVE_GRACE_SECONDS, Sink, VolumeHelpers
 
 # The engine walks through all files to measure volumes. For a listing, its result is reused for
@@ -61,9 +62,12 @@ class VolumeData:
     `marks` is the directory for the unfinished volumes, and `pipes` that of `VolumeHelpers`.
     """
 
-    def __init__(self, engine: EngineConnector, marks: Path, pipes: Path) -> None:
+    def __init__(
+        self, engine: EngineConnector, records: CopyRecords, marks: Path, pipes: Path
+    ) -> None:
         self._calls = engine.calls
         self._helpers = VolumeHelpers(engine, pipes)
+        self._records = records
         self._marks = marks
         self._replacements = marks.with_name("replaced-volumes")
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -123,7 +127,7 @@ class VolumeData:
                 async with self._lock(mark.name):
                     await self._helpers.remove_leftovers()
                     with suppress(TaskFailed, OSError):  # It then stays marked.
-                        await self._discard(mark.name, "")
+                        await self._discard(mark.name)
 
     def _lock(self, name: str) -> asyncio.Lock:
         return self._locks.setdefault(name, asyncio.Lock())
@@ -187,6 +191,7 @@ class VolumeData:
     async def _inspect(self, name: str) -> api.VolumeFacts:
         root = (await self._calls().get("/info"))["DockerRootDir"]
         info = api.VolumeFacts(free_bytes=_free_bytes(Path(root, "volumes")))
+        info.is_spare = self._records.is_spare(name)
         if (found := await self._find(name)) is not None and not self._is_unfinished(name):
             printed = bytearray()
 
@@ -236,6 +241,7 @@ class VolumeData:
 
         name, script = operation.volume, scripts.send(is_final=operation.is_final)
         labels = (await self._finished(name)).get("Labels") or {}
+        self._records.begin_sending(operation)
         await refuse_writers()
         await publish(api.VolumeOutput(info=api.VolumeFacts(labels=labels)))
         await self._helpers.run(script, name, data, _as_data(publish))
@@ -251,9 +257,11 @@ class VolumeData:
             case _Action.IMPORT:
                 left_out = await self._import(operation, data)
             case _Action.KEEP:
-                await self._keep(name, operation.transfer_id)
+                await self._keep(operation)
+            case _Action.HAND_OVER:
+                await self._records.hand_over(operation)
             case _Action.DISCARD:
-                await self._discard(name, operation.transfer_id)
+                await self._discard(name)
             case _Action.REMOVE:
                 await self._remove(name, with_tasks=True)
             case _:
@@ -268,7 +276,7 @@ class VolumeData:
     ) -> list[str]:
         name, transfer_id = operation.volume, operation.transfer_id
         if not self._is_unfinished(name) or _transfer_id_of(await self._find(name)) != transfer_id:
-            await self._discard(name, transfer_id)
+            await self._discard(name)
             await self._create(operation)
         arrival = self._arrivals[name] = _Arrival(transfer_id)
         try:
@@ -284,7 +292,7 @@ class VolumeData:
         self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
     ) -> list[str]:
         name, transfer_id = operation.volume, operation.transfer_id
-        await self._discard(name, transfer_id)
+        await self._discard(name)
         try:
             if operation.replaces and (found := await self._find(name)) is not None:
                 destination = await self._stage(found)
@@ -294,7 +302,7 @@ class VolumeData:
             left_out = await self._helpers.run(scripts.EXTRACT, destination, _checked(data))
         except BaseException:
             with suppress(HTTPError, SwarmError):  # Otherwise it stays marked.
-                await uninterrupted(self._discard(name, transfer_id), REMOVE_GRACE_SECONDS)
+                await uninterrupted(self._discard(name), REMOVE_GRACE_SECONDS)
             raise
         self._arrivals[name] = _Arrival(transfer_id, is_complete=True)
         return left_out
@@ -302,6 +310,8 @@ class VolumeData:
     async def _create(self, operation: api.VolumeOperation) -> None:
         """Create an empty, unfinished volume."""
         name, transfer_id = operation.volume, operation.transfer_id
+        if self._records.is_spare(name) and operation.action == _Action.RECEIVE:
+            await self._remove(name, with_tasks=False)
         if await self._find(name) is None:
             await self._set_mark(self._marks / name, is_set=True)
             labels = {**operation.labels, TRANSFER_LABEL: transfer_id}
@@ -324,7 +334,8 @@ class VolumeData:
                 user = listed["Names"][0].lstrip("/")
                 raise TaskFailed(f"volume {name} is in use by the container {user}: stop it")
 
-    async def _keep(self, name: str, transfer_id: str) -> None:
+    async def _keep(self, operation: api.VolumeOperation) -> None:
+        name, transfer_id = operation.volume, operation.transfer_id
         found, replaces = await self._find(name), self._is_being_replaced(name)
         if (
             found is None
@@ -336,8 +347,10 @@ class VolumeData:
             await self._refuse_users(name)
             del self._arrivals[name]
             await self._helpers.run(scripts.SWAP, _directory_of(found))
+            await self._records.complete(operation)
             await self._settle(name)
         else:
+            await self._records.complete(operation)
             await self._set_mark(self._marks / name, is_set=False)
 
     async def _settle(self, name: str) -> None:
@@ -348,14 +361,12 @@ class VolumeData:
                 await self._helpers.run(scripts.SETTLE, _directory_of(found))
             await self._set_mark(self._replacements / name, is_set=False)
 
-    async def _discard(self, name: str, transfer_id: str) -> None:
-        """Remove a volume if it is unfinished, or if the transfer with this id has created it."""
+    async def _discard(self, name: str) -> None:
+        """Remove the unfinished files of a volume. A finished copy may be the only one."""
         await self._settle(name)
-        is_unfinished, maker = self._is_unfinished(name), _transfer_id_of(await self._find(name))
-        if maker and (is_unfinished or maker == transfer_id):
-            # The container of a task shows that a finished copy was used, so it stays.
-            await self._remove(name, with_tasks=is_unfinished)
-        elif is_unfinished:
+        if self._is_unfinished(name) and _transfer_id_of(await self._find(name)):
+            await self._remove(name, with_tasks=True)
+        elif self._is_unfinished(name):
             await self._set_mark(self._marks / name, is_set=False)
 
     async def _remove(self, name: str, *, with_tasks: bool) -> None:

@@ -6,35 +6,12 @@ import posixpath
 
 from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL, VOLUME_BINDING_LABEL
-from swarmd.cluster.model.volumes import EXISTING_VOLUMES_LABEL, labelled_volumes
-from swarmd.transport.http.errors import HTTPError
-from swarmd.transport.http.jsonclient import JsonClient, segment
+from swarmd.transport.http.jsonclient import JsonClient
 from swarmd.worker.engine.base import TaskFailed
 from swarmd.worker.engine.container import Json, volume_requests
 
 _NOT_STORED_BY_PODMAN = ("quota", "timeout")
 _OPPOSITES = {"ro": "rw", "soft": "hard", "async": "sync"}
-
-
-async def check_existing_volumes(
-    calls: JsonClient, task: api.Task, spec: api.ContainerSpec
-) -> None:
-    """Raise `TaskFailed` if a volume that has had the task's data is gone. Raises `HTTPError`.
-
-    `spec` has its templates expanded. A volume for a device can be created again without a loss.
-    """
-    devices = {m.source for m in spec.mounts if "device" in m.volume_options.driver_config.options}
-    for name in sorted(set(labelled_volumes(task, EXISTING_VOLUMES_LABEL)) - devices):
-        try:
-            await calls.get(f"/volumes/{segment(name)}")
-        except HTTPError as error:
-            if error.status != 404:
-                raise
-            raise TaskFailed(
-                f"volume {name} has been removed from this node, with its data. Restore a backup "
-                f"with `swarmctl volume import {name}`. To continue with an empty volume, run "
-                f"`swarmctl volume release {name}`"
-            ) from None
 
 
 async def create_volumes(calls: JsonClient, spec: api.ContainerSpec) -> None:

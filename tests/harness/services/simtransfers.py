@@ -10,22 +10,30 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
+import msgspec
+
 from swarmd import api
 from swarmd.base.aio import Tasks, cancel_and_wait, until_true
 from swarmd.base.errors import FailedPrecondition
+from swarmd.base.labels import REPORT_LABEL
 from swarmd.cluster.controllers.volumes.transfers import AskNodes, TransferPlanner
+from swarmd.cluster.model.copies import Report
 from swarmd.cluster.model.transfers import TRANSFERS, Phase, Transfer
+from swarmd.cluster.model.volumes import LOCAL_VOLUMES_LABEL
 from swarmd.cluster.planning import Effect
 from swarmd.cluster.scheduler.mounts import mounted_volumes
+from swarmd.cluster.store import Transaction, edit
 from swarmd.manager.agentbroker import AgentBroker, VolumeControl
 from swarmd.manager.leader.reconciler import EffectHandler, Reconciler
 from swarmd.transport.rpc.inprocess import InProcess
 from swarmd.transport.rpc.peer import Peer
+from swarmd.worker.agent.notices import follow_notices
 from swarmd.worker.agent.requests import Requests
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
 from swarmd.worker.engine.base import Publish
 from swarmd.worker.executor import NoExecutor
+from swarmd.worker.volumes.copyrecords import CopyRecords, Saved
 from tests.harness.services import simswarm
 from tests.harness.services.layouts import a_node, a_service
 from tests.harness.services.serviceinvariants import Broken
@@ -38,12 +46,14 @@ _WRITES = (_Action.RECEIVE, _Action.IMPORT)
 
 
 class Disk(NoExecutor):
-    """The volumes of one node. It follows the rules of `worker.volumes.volumedata`."""
+    """The volumes of one node. It calls the shipped `CopyRecords` as `VolumeData` does."""
 
-    def __init__(self) -> None:
+    def __init__(self, swarm: simswarm.SimSwarm) -> None:
+        self._swarm = swarm
+        self.saved = Saved()
+        self.records = CopyRecords(self.saved, self._save, swarm.clock, swarm.entropy)
         self.volumes: dict[str, bytes] = {}
         self.unfinished: set[str] = set()
-        self.makers: dict[str, str] = {}
         self.free_bytes = 1 << 40
         self.is_full = self.hangs = False
 
@@ -51,8 +61,23 @@ class Disk(NoExecutor):
         """Remove volumes, if they exist."""
         for name in names:
             self.volumes.pop(name, None)
-            self.makers.pop(name, None)
             self.unfinished.discard(name)
+
+    def restart(self) -> None:
+        """Lose all that is not on disk, and remove the unfinished volumes."""
+        self.records = CopyRecords(self.saved, self._save, self._swarm.clock, self._swarm.entropy)
+        self.delete(*self.unfinished)
+
+    async def admit(self, task: api.Task) -> None:
+        """Do what the executor does before a task starts. Raises `SwarmError` if it must not."""
+        names = mounted_volumes(task)
+        if self.unfinished.intersection(names):
+            raise FailedPrecondition("the volume is an unfinished copy")
+        await self.records.prepare(task, {name: name in self.volumes for name in names})
+        await self.records.admit(task, dict.fromkeys(names, True))
+
+    async def _save(self, saved: Saved) -> None:
+        self.saved = saved
 
     async def operate_on_volume(
         self, operation: api.VolumeOperation, data: AsyncIterator[bytes], publish: Publish
@@ -60,28 +85,40 @@ class Disk(NoExecutor):
         """Carry out an operation, a byte at a time."""
         name, action = operation.volume, operation.action
         await asyncio.sleep(10**6 if self.hangs else STEP_SECONDS)
-        is_own = name in self.unfinished or self.makers.get(name) == operation.transfer_id
-        if action == _Action.REMOVE or (action in (_Action.DISCARD, *_WRITES) and is_own):
+        is_unfinished = name in self.unfinished and action in (_Action.DISCARD, *_WRITES)
+        is_spare = self.records.is_spare(name)
+        if action == _Action.REMOVE or is_unfinished or (action == _Action.RECEIVE and is_spare):
             self.delete(name)
+            self.records.on_change()
+        if action == _Action.HAND_OVER:
+            await self.records.hand_over(operation)
+            await asyncio.sleep(STEP_SECONDS)
+        if action == _Action.SEND:
+            if name not in self.volumes:
+                raise FailedPrecondition(f"there is no volume {name}")
+            self.records.begin_sending(operation)
         if action in (_Action.LIST, _Action.INSPECT, _Action.SEND):
             sizes = {n: len(v) for n, v in self.volumes.items() if n not in self.unfinished}
             await publish(
-                api.VolumeOutput(info=api.VolumeFacts(sizes=sizes, free_bytes=self.free_bytes))
+                api.VolumeOutput(
+                    info=api.VolumeFacts(sizes=sizes, free_bytes=self.free_bytes, is_spare=is_spare)
+                )
             )
         for index in range(len(self.volumes[name])) if action == _Action.SEND else ():
             await asyncio.sleep(STEP_SECONDS / 4)
             await publish(api.VolumeOutput(data=self.volumes[name][index : index + 1]))
         if action in _WRITES:
-            await self._write(name, operation.transfer_id, data)
+            await self._write(name, data)
         if action == _Action.KEEP and (self.is_full or name not in self.unfinished):
             raise FailedPrecondition("the copy was lost, or the disk is full")
         if action == _Action.KEEP:
+            await self.records.complete(operation)
             self.unfinished.remove(name)
 
-    async def _write(self, name: str, transfer_id: str, data: AsyncIterator[bytes]) -> None:
+    async def _write(self, name: str, data: AsyncIterator[bytes]) -> None:
         if name in self.volumes:
             raise FailedPrecondition(f"there is a volume {name} already")
-        self.volumes[name], self.makers[name] = b"", transfer_id
+        self.volumes[name] = b""
         self.unfinished.add(name)
         async for piece in data:
             if self.is_full:
@@ -94,7 +131,7 @@ class TransferSwarm:
 
     def __init__(self, swarm: simswarm.SimSwarm) -> None:
         self.swarm = swarm
-        self.disks = {f"n{number}": Disk() for number in range(3)}
+        self.disks = {f"n{number}": Disk(swarm) for number in range(3)}
         self.latest: dict[str, bytes] = {}
         self.broker = AgentBroker(swarm.store)
         self.control = VolumeControl(self.broker, swarm.committer, swarm.entropy)
@@ -152,7 +189,7 @@ class TransferSwarm:
             await self.swarm.lose(self.swarm.workers[node_id])
             await asyncio.sleep(seconds)
             await self.swarm.connect(self.swarm.workers[node_id])
-        self.disks[node_id].delete(*self.disks[node_id].unfinished)
+        self.disks[node_id].restart()
         await self.reconnect(node_id)
 
     async def change_leader(self) -> None:
@@ -176,7 +213,31 @@ class TransferSwarm:
         swarm, disk = self.swarm, self.disks[node_id]
         worker = Worker(AssignedTasks(), disk, swarm.clock, swarm.entropy, lambda: None)
         async with Tasks() as tasks:
-            await Requests(worker, tasks).listen(self.client(node_id))
+            changed = asyncio.Event()
+            disk.records.on_change = changed.set
+            tasks.spawn(Requests(worker, tasks).listen(self.client(node_id)), "requests")
+            tasks.spawn(follow_notices(disk.records, self.client(node_id)), "notices")
+            while True:
+                changed.clear()
+                await self.describe(node_id)
+                await changed.wait()
+                await asyncio.sleep(self.swarm.entropy.uniform(0, 4 * STEP_SECONDS))
+
+    async def describe(self, node_id: str) -> None:
+        """Store the present report of a node."""
+        disk = self.disks[node_id]
+        await disk.records.reconcile(disk.volumes)
+        report = msgspec.json.encode(Report(disk.saved.copies)).decode()
+        labels = {LOCAL_VOLUMES_LABEL: ",".join(disk.volumes), REPORT_LABEL: report}
+
+        def change(tx: Transaction) -> None:
+            if stored := tx.get(api.Node, node_id):
+                node = edit(stored)
+                node.description.engine.labels.update(labels)
+                if node != stored:
+                    tx.update(node)
+
+        await self.swarm.committer.update(change)
 
     async def _write(self) -> None:
         while True:
@@ -184,6 +245,7 @@ class TransferSwarm:
             for task in self.swarm.store.view().all(api.Task):
                 if task.node_id and self.swarm.workers[task.node_id].runs(task.id):
                     disk = self.disks[task.node_id]
+                    await disk.admit(task)
                     for name in mounted_volumes(task):
                         old = disk.volumes.get(name)
                         if old != self.latest.get(name) or name in disk.unfinished:

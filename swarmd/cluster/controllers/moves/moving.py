@@ -218,7 +218,9 @@ class ServiceMoves:
             for tasks in self.live.values()
             for task in tasks
         )
-        return next((requirement.volume for requirement in found if requirement), "")
+        return next(
+            (need.volume for need in found if need and len(need.preferred or need.nodes) <= 1), ""
+        )
 
     def why_stays(self, task: api.Task) -> str:
         """Return why the state of its service's update forbids moving a task; "" if it does not.

@@ -1,21 +1,21 @@
-"""Binds local volumes to the nodes on which their tasks already run.
+"""Keeps bindings up to date with the tasks that run, and with the reports of their nodes.
 
 The scheduler stores a binding with each assignment. This planner covers the tasks that got their
 node in another way: from an older swarmd, from a Docker Engine leader, or while binding was off.
-It also notes whether a task has started with a new volume, and where the replicas of a service that
-is scaled out have had one. See docs/design/volumes.md.
+It also advances the `CopyState`. See docs/design/volumes.md.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.cluster.model.states import was_rejected_by_node
-from swarmd.cluster.model.volumes import BINDINGS, Binding
+from swarmd.base.labels import REPORT_LABEL
+from swarmd.cluster.model.copies import claims_of
+from swarmd.cluster.model.volumes import BINDINGS, Binding, Copy, CopyState, is_path
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
     Change,
@@ -25,115 +25,123 @@ from swarmd.cluster.planning import (
     PlanContext,
     Planner,
 )
+from swarmd.cluster.scheduler import mounts, pathrules
 from swarmd.cluster.scheduler.bindingchanges import store_binding
-from swarmd.cluster.scheduler.bindings import Bindings, holds_node
-from swarmd.cluster.scheduler.mounts import local_sources, scaled_out_volumes
-from swarmd.cluster.scheduler.volumerules import wait_after_restore
-from swarmd.cluster.store import Event, View
+from swarmd.cluster.scheduler.bindings import Bindings, has_started, holds_node
+from swarmd.cluster.store import Action, Event, View
 
-# After a restore, the binder checks this often whether all nodes have reported their volumes.
-RECHECK_SECONDS = 5.0
+ALL_BINDINGS = "all bindings"
 
 
 class VolumeBinder(Planner):
-    """Derives bindings from the tasks of one service, and stores them. A key is a service's id."""
+    """A key is the id of a service whose tasks are read, or `ALL_BINDINGS` for the reports."""
 
     name = "volume-binder"
     owns = {"Extension", "Resource", "Resource.payload"}
 
     def all_keys(self, view: View) -> Iterable[Key]:
-        """Return the ids of the services with local volumes."""
-        return [service.id for service in view.all(api.Service) if local_sources(service.spec.task)]
+        """Return the ids of the services with mounts, and `ALL_BINDINGS`."""
+        ids = [
+            service.id for service in view.all(api.Service) if service.spec.task.container.mounts
+        ]
+        return [*ids, ALL_BINDINGS]
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
-        """Return the service that has changed, or whose task has; all if the swarm's spec has."""
+        """Return the service that has changed, or whose task or binding has."""
         match event.object:
             case api.Task() as task if task.spec.container.mounts:
-                return [task.service_id] if local_sources(task.spec) else []
-            case api.Service() as service if local_sources(service.spec.task):
-                return [service.id]
+                return [task.service_id]
+            case api.Service() as service if service.spec.task.container.mounts:
+                return [ALL_BINDINGS if event.action is Action.DELETE else service.id]
+            case api.Node() as node if isinstance(event.old, api.Node):
+                old, new = (
+                    n.description.engine.labels.get(REPORT_LABEL) for n in (event.old, node)
+                )
+                return [ALL_BINDINGS] if old != new else []
+            case api.Resource() as resource if BINDINGS.includes(resource):
+                binding = BINDINGS.value_of(resource) or Binding("")
+                is_chosen = any(copy.state is CopyState.CHOSEN for copy in binding.copies)
+                return [ALL_BINDINGS] if is_chosen else []
             case api.Cluster() | api.Extension():
                 return self.all_keys(view)
         return []
 
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
-        """Bind each volume that the tasks of the service `key` have on exactly one node."""
+        """Store the bindings that have changed."""
         service, bindings = view.get(api.Service, key), Bindings(view)
-        if service is None or not bindings.is_enabled:
+        if key == ALL_BINDINGS:
+            wanted = [bindings.get(stored.volume) for _, stored in BINDINGS.all(view)]
+        elif service is not None and bindings.is_enabled:
+            wanted = [binding for binding in _from_tasks(bindings, service) if binding.copies]
+        else:
             return Plan()
-        users: defaultdict[str, list[api.Task]] = defaultdict(list)
-        tasks = [task for task in view.by(api.Task, "service", key) if task.node_id]
-        for task in tasks:
-            for volume in bindings.volumes_of(task):
-                users[volume].append(task)
-        wanted = [_bound(bindings, volume, service, own) for volume, own in users.items()]
-        for volume in scaled_out_volumes(service):
-            wanted.append(_scaled_out(view, bindings, volume, service, tasks))
         changes: list[Change] = []
-        for binding in filter(None, wanted):
-            changes += store_binding(view, binding, context.new_id)
+        for binding in wanted:
+            copies = tuple(_settled(bindings, binding.volume, copy) for copy in binding.copies)
+            changes += store_binding(view, replace(binding, copies=copies), context.new_id)
         if changes and (registration := BINDINGS.registration(view, context.new_id)):
             changes = [Create(registration)]  # Its event causes the next plan.
-        is_restored = any(binding.known_at_backup for binding in filter(None, wanted))
-        wake_at = context.now + RECHECK_SECONDS if is_restored and bindings.awaits_reports else None
-        batch = tuple(changes[:CHANGES_PER_PLAN_MAX])
-        return Plan(batch, wake_at=wake_at, reason="tasks use local volumes")
+        return Plan(tuple(changes[:CHANGES_PER_PLAN_MAX]), reason="tasks use local data")
+
+
+def _from_tasks(bindings: Bindings, service: api.Service) -> Iterator[Binding]:
+    """Yield the binding of each source that a task of `service` has claimed, or has to itself."""
+    users: defaultdict[str, list[api.Task]] = defaultdict(list)
+    for task in bindings.view.by(api.Task, "service", service.id):
+        sources = {*(claims_of(task) or ()), *bindings.own_volumes(service, task.spec, task.slot)}
+        if mounts.is_single(service):
+            paths = (m for m in mounts.host_paths(service, task.spec, task.slot) if m.writes)
+            sources.update(m.path for m in paths if pathrules.binds(bindings, service, m))
+        for source in sorted(sources):
+            if task.node_id and not bindings.is_shared(source, task.node_id):
+                users[source].append(task)
+    for source, tasks in users.items():
+        yield _bound(bindings, source, service, tasks)
 
 
 def _bound(
-    bindings: Bindings, volume: str, service: api.Service, tasks: Sequence[api.Task]
-) -> Binding | None:
-    """Return the binding that follows from the `tasks` of a single-replica service, if any."""
-    binding, name = bindings.get(volume), service.spec.annotations.name
-    own, running = binding.node_of(name), {task.node_id for task in tasks if holds_node(task)}
-    if not own and binding.abandoned and all(map(was_rejected_by_node, tasks)):
-        return binding  # It omits the copy without data, which only these tasks reveal.
-    if len(running) > 1 or (own and name in binding.scaled_out and running != {own}):
-        return None
-    node_id = min(running, default=own)
-    if not node_id or bindings.is_shared(volume, node_id):
-        return None
-    there = [task for task in tasks if task.node_id == node_id]
-    binding = bindings.bind(
-        volume, service, node_id, has_started=any(map(_may_have_started, there))
-    )
-    if any(task.status.container.container_id for task in there):
-        binding = _used_by(bindings.view, binding, service, node_id)
-    is_in_use = running and bindings.node_state(node_id) == "ready"
-    if is_in_use and not wait_after_restore(bindings, binding):
-        binding = replace(binding, known_at_backup=())
-    scaled_out = {other: ids for other, ids in binding.scaled_out.items() if other != name}
-    return replace(binding, scaled_out=scaled_out)
+    bindings: Bindings, source: str, service: api.Service, tasks: Sequence[api.Task]
+) -> Binding:
+    binding, name = bindings.get(source), service.spec.annotations.name
+    started = [task for task in tasks if has_started(task)]
+    running = {task.node_id for task in started if holds_node(task)}
+    # A task without a claim may use any directory that the operator has provided.
+    is_claimed = any(holds_node(task) and source in (claims_of(task) or ()) for task in tasks)
+    may_follow = is_path(source) and not is_claimed
+    if not binding.node_of(name) or (
+        may_follow and running <= pathrules.provided_on(bindings, source)
+    ):
+        if len(running) == 1 and running.isdisjoint(bindings.old_copies(source)):
+            binding = bindings.bind(source, bindings.copy_on(source, min(running)), [service])
+    elif not is_path(source):
+        for node_id in sorted(bindings.forks(source, service, tasks[0].slot)):
+            fork = replace(bindings.copy_on(source, node_id), services=(name,))
+            binding = binding.with_copy(fork)
+    for copy in binding.copies:
+        is_used = any(_has_used(task, source, copy) for task in started)
+        if is_used and name in copy.services and not copy.state.has_data:
+            binding = binding.with_copy(replace(copy, state=CopyState.USED))
+    return binding
 
 
-def _used_by(view: View, binding: Binding, service: api.Service, node_id: str) -> Binding:
-    """Return the binding after `service` has had a container with the copy on a node."""
-    copies = list(binding.copies)
-    for index, copy in enumerate(copies):
-        if copy.node_id == node_id and service.id not in copy.used_by:
-            others = (id for id in copy.used_by if view.get(api.Service, id))
-            copies[index] = replace(copy, used_by=(*others, service.id))
-    return replace(binding, copies=tuple(copies))
+def _has_used(task: api.Task, source: str, copy: Copy) -> bool:
+    """False for a task that has ended before the operator asked for an empty copy on its node."""
+    claim = (claims_of(task) or {}).get(source)
+    is_same = holds_node(task) or (claim is not None and claim.generation == copy.generation)
+    return task.node_id == copy.node_id and is_same
 
 
-def _scaled_out(
-    view: View, bindings: Bindings, volume: str, service: api.Service, tasks: Sequence[api.Task]
-) -> Binding | None:
-    """Return the binding with the nodes of the `tasks` of a service with several replicas."""
-    binding, name = bindings.get(volume), service.spec.annotations.name
-    known = set(binding.scaled_out.get(name, ()))
-    new = (task for task in tasks if task.node_id not in known and holds_node(task))
-    ids = {task.node_id for task in new if volume in bindings.mounted_volumes(task)}
-    if not (ids := {id for id in ids if not bindings.is_shared(volume, id)}):
-        return None
-    scaled_out = {
-        other: nodes
-        for other, nodes in binding.scaled_out.items()
-        if view.named(api.Service, other) or binding.node_of(other)
-    }
-    scaled_out[name] = tuple(sorted(id for id in ids | known if view.get(api.Node, id)))
-    return replace(binding, scaled_out=scaled_out)
-
-
-def _may_have_started(task: api.Task) -> bool:
-    return task.status.state >= api.TaskState.STARTING and not was_rejected_by_node(task)
+def _settled(bindings: Bindings, source: str, copy: Copy) -> Copy:
+    """End the state CHOSEN when the choice has taken effect, and USED with the last service."""
+    services = bindings.services_of(copy)
+    if copy.state is CopyState.CHOSEN:
+        record = bindings.record(source, copy.node_id)
+        is_known = record is not None and record.generation == copy.generation
+        keeps_none = bindings.is_connected(copy.node_id) and not bindings.report(copy.node_id)
+        tasks = (t for user in services for t in bindings.view.by(api.Task, "service", user.id))
+        elsewhere = (t for t in tasks if holds_node(t) and t.node_id != copy.node_id)
+        has_strays = any(source in bindings.mounted_volumes(task) for task in elsewhere)
+        if (is_known or keeps_none or is_path(source)) and not has_strays:
+            copy = replace(copy, state=CopyState.USED)
+    is_idle = copy.state is CopyState.USED and not services
+    return replace(copy, state=CopyState.IDLE) if is_idle else copy

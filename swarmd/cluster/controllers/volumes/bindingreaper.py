@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
-from swarmd.cluster.model.volumes import BINDINGS, LOCAL_VOLUMES_LABEL, Binding, is_reported_missing
+from swarmd.cluster.model.volumes import BINDINGS, Binding
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Delete, Key, Plan, PlanContext, Planner
 from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.store import Action, Event, View
@@ -71,16 +71,16 @@ def _is_unused(bindings: Bindings, binding: Binding) -> bool:
     Removed nodes and Docker Engine nodes do not report their volumes. A copy on such a node is
     assumed to exist until an operator releases it.
     """
-    view, volume = bindings.view, binding.volume
-    names = [*binding.scaled_out, *(name for copy in binding.copies for name in copy.services)]
-    if any(view.named(api.Service, name) for name in names) or bindings.users_of(volume):
+    volume = binding.volume
+    copies = [copy for copy in bindings.get(volume).copies if copy.node_id]
+    if any(map(bindings.services_of, binding.copies)) or bindings.users_of(volume):
         return False
-    nodes = (view.get(api.Node, copy.node_id) for copy in binding.copies)
-    if not all(node is not None and is_reported_missing(node, volume) for node in nodes):
+    if not all(
+        bindings.is_connected(c.node_id) and bindings.lacks(volume, c.node_id) for c in copies
+    ):
         return False
-    unbound = {*binding.abandoned, *(id for ids in binding.scaled_out.values() for id in ids)}
-    return not unbound or unbound.isdisjoint(bindings.reporting(volume))
+    return not any(volume in bindings.local_volumes(id) for id in binding.abandoned)
 
 
-def _report(node: api.Node) -> tuple[int, str | None]:
-    return node.status.state, node.description.engine.labels.get(LOCAL_VOLUMES_LABEL)
+def _report(node: api.Node) -> tuple[int, api.EngineDescription]:
+    return node.status.state, node.description.engine

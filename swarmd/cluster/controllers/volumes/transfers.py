@@ -13,12 +13,14 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.base.errors import Conflict, FailedPrecondition, InvalidArgument, NotFound
 from swarmd.base.timestamps import seconds
+from swarmd.cluster.controllers.volumes.volumes import inventory
+from swarmd.cluster.model.copies import CopyRecord, RecordState, next_generation
 from swarmd.cluster.model.extensions import seconds_to_stop
 from swarmd.cluster.model.names import node_name, slot_name
 from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.model.transfers import TRANSFERS, TRANSITIONS, Phase, Transfer, TransferEvent
-from swarmd.cluster.model.volumes import BINDINGS, VOLUME_NAME, Binding, Copy
+from swarmd.cluster.model.volumes import BINDINGS, VOLUME_NAME, Binding, Copy, CopyState
 from swarmd.cluster.orchestrator.tasks import is_down, is_job, task_template
 from swarmd.cluster.planning import (
     Change,
@@ -31,14 +33,15 @@ from swarmd.cluster.planning import (
     Update,
     make,
 )
+from swarmd.cluster.scheduler import pathrules, volumerules
 from swarmd.cluster.scheduler.bindingchanges import store_binding
 from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.scheduler.csi import Volumes
 from swarmd.cluster.scheduler.filters import filters_for, first_failing_filter
 from swarmd.cluster.scheduler.handover import STOP_MARGIN_SECONDS
 from swarmd.cluster.scheduler.mounts import (
-    bound_volumes,
     concurrency,
+    host_paths,
     is_per_slot,
     local_sources,
     mounted_volumes,
@@ -63,7 +66,7 @@ def new_move(view: View, id: str, request: api.MoveVolumeRequest) -> Transfer:
     """Return the move of a volume, and of all that are mounted with it. Raises `SwarmError`."""
     bindings, volume = Bindings(view), request.volume
     sources = [
-        c.node_id for c in bindings.get(volume).copies if request.source_id in ("", c.node_id)
+        c.node_id for c in bindings.get(volume).placed if request.source_id in ("", c.node_id)
     ]
     if not sources or not bindings.is_enabled:
         raise FailedPrecondition(
@@ -77,6 +80,9 @@ def new_move(view: View, id: str, request: api.MoveVolumeRequest) -> Transfer:
         raise FailedPrecondition(f"volume {volume} is on node {node_name(source)} already")
     volumes, samples = _group(view, volume, source.id)
     _refuse_busy(view, volumes)
+    for name in volumes:
+        if doubt := volumerules.doubt(bindings, name, [source.id]):
+            raise FailedPrecondition(f"{doubt.reason}. {doubt.advice}")
     for task in _holders(view, volumes, source.id):
         if is_wanted(task) and not _can_be_stopped(view, task, volumes):
             raise FailedPrecondition(
@@ -103,10 +109,10 @@ def new_import(view: View, id: str, volume: str, node_id: str, *, replaces: bool
         raise InvalidArgument(f"{volume[:100]!r} is not a valid volume name")
     _refuse_busy(view, [volume])
     binding = Bindings(view).get(volume)
-    others = [copy.hostname for copy in binding.copies if copy.node_id != node_id]
+    others = [copy.hostname for copy in binding.placed if copy.node_id != node_id]
     if others and not replaces:
         raise FailedPrecondition(f"volume {volume} exists on node {others[0]}. {USE_REPLACE}")
-    if len(others) > 1 and not _copy_on(binding, node_id):
+    if len(others) > 1 and not binding.copy_on(node_id):
         raise FailedPrecondition(
             f"volume {volume} is bound to the nodes {', '.join(others)}: choose one with --node"
         )
@@ -142,8 +148,8 @@ def check_removal(view: View, volume: str, node_id: str) -> None:
 def unbind(tx: Transaction, volume: str, node_id: str, new_id: Callable[[], str]) -> None:
     """Drop a removed copy from its binding, unless a task has got the volume there meanwhile."""
     binding = Bindings(tx).get(volume)
-    if _copy_on(binding, node_id) and not _holders(tx, [volume], node_id):
-        make(store_binding(tx, _rebound(binding, node_id, None), new_id), tx)
+    if binding.copy_on(node_id) and not _holders(tx, [volume], node_id):
+        make(store_binding(tx, binding.without(node_id), new_id), tx)
 
 
 def store_new(tx: Transaction, transfer: Transfer, new_id: Callable[[], str]) -> None:
@@ -166,17 +172,39 @@ def advance(
     stored = TRANSFERS.value_of(resource)
     if resource is None or stored is None or stored.phase is not transfer.phase:
         raise Conflict
-    if transfer.phase is Phase.BINDING and event is TransferEvent.COMPLETED:
+    if transfer.phase is Phase.COPYING and event is TransferEvent.COMPLETED:
+        transfer = replace(transfer, generation=_next_generation(tx, transfer))
         if error := _obstacle(tx, transfer):
             transfer, event = replace(transfer, error=error), TransferEvent.FAILED
         elif _users(tx, transfer):
             event = TransferEvent.INTERRUPTED
-        else:
-            for volume in transfer.volumes:
-                make(store_binding(tx, _transferred(tx, transfer, volume), new_id), tx)
+    elif transfer.phase is Phase.BINDING and event is TransferEvent.COMPLETED:
+        # The nodes have recorded the result, so nothing can fail the transfer any more.
+        for volume in transfer.volumes:
+            make(store_binding(tx, _transferred(tx, transfer, volume), new_id), tx)
     transfer = transfer if event is None else _after(transfer, event)
     tx.update(TRANSFERS.updated(resource, transfer))
     return transfer
+
+
+def new_records(view: View, transfer: Transfer, node_id: str) -> dict[str, CopyRecord]:
+    """Return what the target or the source of a transfer records in BINDING, by volume."""
+    [target], records = transfer.target_ids, {}
+    state = RecordState.RECEIVED if transfer.source_id else RecordState.CURRENT
+    state, moved_to = (state, "") if node_id == target else (RecordState.MOVED, target)
+    for volume in transfer.volumes:
+        data_id = _former(view, transfer, volume).data_id or transfer.id
+        records[volume] = CopyRecord(data_id, transfer.generation, state, moved_to=moved_to)
+    return records
+
+
+def advice_on_copy(view: View, volume: str, node_id: str) -> str:
+    """Say what to do with the copy that is in a move's way. Only an outdated one may be removed."""
+    copies = {copy.node_id: copy for copy in inventory(view).get(volume, ())}
+    if node_id in copies and copies[node_id].state == "outdated":
+        host = copies[node_id].hostname
+        return f"It is outdated. To remove it, run `swarmctl volume rm {volume} --node {host}`"
+    return "It may have data that no other copy has: see `swarmctl volume ls`, or take another node"
 
 
 class TransferPlanner(Planner):
@@ -215,6 +243,9 @@ class TransferPlanner(Planner):
             if context.now < since + KEEP_SECONDS:
                 return Plan(wake_at=since + KEEP_SECONDS)
             return Plan((Delete(api.Resource, resource.id, resource.meta.version.index),))
+        if _is_handed_over(view, transfer):  # The source has decided it, whatever was stored.
+            done = replace(transfer, phase=Phase.DONE, error="")
+            return Plan((Update(TRANSFERS.updated(resource, done)),), reason="handed over")
         if transfer.can_succeed and (error := _obstacle(view, transfer)):
             return ended(TransferEvent.FAILED, error)
         users = _users(view, transfer)
@@ -264,41 +295,56 @@ def _obstacle(view: View, transfer: Transfer) -> str:
     target = transfer.target_ids[0] if len(transfer.target_ids) == 1 else ""
     for volume in transfer.volumes:
         binding = bindings.get(volume)
-        nodes = {copy.node_id for copy in binding.copies}
+        nodes = {copy.node_id for copy in binding.placed}
         others = nodes - {target, _superseded(view, transfer)}
         is_taken = others and not (transfer.replaces and target in nodes)
         if (source not in nodes or target in nodes) if source else is_taken:
             return f"the binding of volume {volume} has changed meanwhile"
+        if source and bindings.is_outdated(volume, source):
+            return f"there is a newer copy of volume {volume}: see `swarmctl volume ls`"
     for node_id in filter(None, (source, target)):
         if is_down(view.get(api.Node, node_id)):
             return f"node {bindings.hostname(transfer.volumes[0], node_id)} is down"
-    if target and transfer.phase is Phase.BINDING and bindings.node_state(target) != "ready":
+    if (
+        target
+        and transfer.phase is Phase.COPYING
+        and bindings.node_state(target) in ("paused", "drained")
+    ):
         return f"the target node is {bindings.node_state(target)}"
     return ""
 
 
-def _copy_on(binding: Binding, node_id: str) -> Copy | None:
-    return next((copy for copy in binding.copies if copy.node_id == node_id), None)
+def _is_handed_over(view: View, transfer: Transfer) -> bool:
+    """True if the source of a move reports that all its volumes have gone to the target."""
+    bindings, target = Bindings(view), transfer.target_ids[0]
+    records = {volume: bindings.record(volume, transfer.source_id) for volume in transfer.volumes}
+    return all(
+        record and record.moved_to == target and bindings.get(volume).copy_on(target)
+        for volume, record in records.items()
+    )
 
 
-def _rebound(binding: Binding, old_id: str, new: Copy | None) -> Binding:
-    """Return a binding in which `new` takes the place of the copy on the node `old_id`."""
-    copies = [new if copy.node_id == old_id else copy for copy in binding.copies] or [new]
-    abandoned = {*binding.abandoned, old_id} - {"", new.node_id if new else ""}
-    return replace(binding, copies=tuple(filter(None, copies)), abandoned=tuple(sorted(abandoned)))
+def _former(view: View, transfer: Transfer, volume: str) -> Copy:
+    """Return the bound copy that a transfer replaces, or else one without a node."""
+    binding = Bindings(view).get(volume)
+    ids = (*filter(None, [_superseded(view, transfer)]), transfer.target_ids[0], "")
+    return next(filter(None, map(binding.copy_on, ids)), Copy("", ""))
+
+
+def _next_generation(tx: Transaction, transfer: Transfer) -> int:
+    bindings, known = Bindings(tx), [transfer.generation]
+    for volume in transfer.volumes:
+        known += bindings.generations(volume, _former(tx, transfer, volume), transfer.target_ids[0])
+    return next_generation(tx.now, *known)
 
 
 def _transferred(view: View, transfer: Transfer, volume: str) -> Binding:
-    bindings, [target] = Bindings(view), transfer.target_ids
-    binding = bindings.get(volume)
-    host = bindings.hostname(volume, target)
-    old = _copy_on(binding, _superseded(view, transfer) or target)
-    if old is None:
-        names = (task.service_annotations.name for task in _group(view, volume, "")[1])
-        return _rebound(binding, "", Copy(target, host, tuple(dict.fromkeys(names))))
-    return _rebound(
-        binding, old.node_id, replace(old, node_id=target, hostname=host, tentative=False)
-    )
+    bindings, [target], old = Bindings(view), transfer.target_ids, _former(view, transfer, volume)
+    names = old.services or [task.service_annotations.name for task in _group(view, volume, "")[1]]
+    state = CopyState.USED if old.state is CopyState.NEW else old.state
+    host, data_id = bindings.hostname(volume, target), old.data_id or transfer.id
+    new = Copy(target, host, tuple(names), state, data_id, transfer.generation)
+    return bindings.get(volume).without(old.node_id).with_copy(new)
 
 
 def _holders(view: View, volumes: Sequence[str], node_id: str) -> list[api.Task]:
@@ -316,7 +362,7 @@ def _superseded(view: View, transfer: Transfer) -> str:
     """Return the id of the node with the data whose place the new copy takes, or ""."""
     if not transfer.replaces:
         return transfer.source_id
-    nodes = [copy.node_id for copy in Bindings(view).get(transfer.volumes[0]).copies]
+    nodes = [copy.node_id for copy in Bindings(view).get(transfer.volumes[0]).placed]
     return nodes[0] if len(nodes) == 1 else transfer.target_ids[0]
 
 
@@ -378,7 +424,7 @@ def _group(view: View, volume: str, node_id: str) -> tuple[tuple[str, ...], list
     for service in view.all(api.Service):
         has_slots = any(map(is_per_slot, local_sources(service.spec.task)))
         for slot in range(1, max(1, concurrency(service.spec) if has_slots else 1) + 1):
-            if names := bound_volumes(service, service.spec.task, slot):
+            if names := bindings.bound_volumes(service, service.spec.task, slot):
                 users.append((names, service, slot))
     volumes, samples = [volume], dict[tuple[str, int], api.Task]()
     for name in volumes:  # The list grows.
@@ -389,7 +435,7 @@ def _group(view: View, volume: str, node_id: str) -> tuple[tuple[str, ...], list
                 sample.id, sample.slot = f"{service.id}.{slot}", slot
                 sample.endpoint.ports.extend(service.endpoint.ports)
                 others = (other for other in names if other not in volumes)
-                volumes += [other for other in others if _copy_on(bindings.get(other), node_id)]
+                volumes += [other for other in others if bindings.get(other).copy_on(node_id)]
     return tuple(volumes), list(samples.values())
 
 
@@ -429,6 +475,11 @@ def _check_target(
                 raise FailedPrecondition(
                     f"{name} also needs volume {other}, which is not on {host}"
                 )
+        if service := bindings.service_of(sample):
+            for mount in host_paths(service, sample.spec, sample.slot):
+                need = pathrules.requirement(bindings, service, mount)
+                if need and node.id not in need.nodes | pathrules.provided_on(bindings, mount.path):
+                    raise FailedPrecondition(f"{name} also needs {mount.path}: copy it to {host}")
         unbound = edit(sample)  # Otherwise the first filter would demand the present node.
         unbound.node_id, unbound.status.state = node.id, api.TaskState.ASSIGNED
         del unbound.spec.container.mounts[:]

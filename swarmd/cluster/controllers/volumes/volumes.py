@@ -1,4 +1,4 @@
-"""Local volumes as operators see them: the list, waiting tasks, warnings, and a release."""
+"""Local volumes as operators see them: the list, waiting tasks, and warnings."""
 
 from __future__ import annotations
 
@@ -6,19 +6,16 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base.errors import FailedPrecondition
 from swarmd.base.labels import VOLUME_BINDING_LABEL
 from swarmd.cluster.model import volumes
+from swarmd.cluster.model.copies import PathKind, RecordState
 from swarmd.cluster.model.states import Obstacle, is_wanted, obstacle_of
-from swarmd.cluster.model.volumes import BINDINGS, Binding, Copy
-from swarmd.cluster.orchestrator.tasks import is_start_first
-from swarmd.cluster.scheduler import volumerules
+from swarmd.cluster.model.volumes import BINDINGS, Binding, is_path
+from swarmd.cluster.scheduler import mounts, pathrules, volumerules
 from swarmd.cluster.scheduler.bindings import Bindings, holds_node
-from swarmd.cluster.scheduler.mounts import bound_volumes, concurrency, is_per_slot, local_sources
-from swarmd.cluster.scheduler.volumerules import Requirement
+from swarmd.cluster.scheduler.requirements import Requirement
 from swarmd.cluster.store import View
 from swarmd.cluster.store.kinds import number
 
@@ -27,6 +24,8 @@ class CopyStatus(Struct, frozen=True):
     """A volume on one node.
 
     `services` are the existing services that are bound to it, and `tasks` those that have it now.
+    `state` is one of the words in docs/guide/volumes.md, such as "current" or "outdated".
+    `used_at` is when a task last had it, in seconds since the epoch; 0 if unknown.
     """
 
     node_id: str
@@ -35,6 +34,8 @@ class CopyStatus(Struct, frozen=True):
     is_bound: bool
     services: list[str]
     tasks: list[api.Task]
+    state: str
+    used_at: int
 
 
 def inventory(
@@ -46,19 +47,21 @@ def inventory(
     """
     bindings = Bindings(view)
     reported: defaultdict[str, list[str]] = defaultdict(list)
+    in_use: defaultdict[str, list[str]] = defaultdict(list)
     users: defaultdict[tuple[str, str], list[api.Task]] = defaultdict(list)
     for node in view.all(api.Node):
         own = volumes.reported_volumes(node, volumes.LOCAL_VOLUMES_LABEL)
         for name in (listed or {}).get(node.id, own):
             reported[name].append(node.id)
         for task in filter(holds_node, view.by(api.Task, "node", node.id)):
-            for name in {*bindings.volumes_of(task), *local_sources(task.spec)}:
+            for name in bindings.mounted_volumes(task):
                 users[name, node.id].append(task)
+                in_use[name] += [] if bindings.is_shared(name, node.id) else [node.id]
     found = {}
-    for name in sorted({*reported, *(binding.volume for _, binding in BINDINGS.all(view))}):
+    stored = (binding.volume for _, binding in BINDINGS.all(view) if not is_path(binding.volume))
+    for name in sorted({*reported, *stored, *in_use}):
         binding = bindings.get(name)
-        bound = {copy.node_id: copy.services for copy in binding.copies}
-        used = [id for ids in binding.scaled_out.values() for id in ids if view.get(api.Node, id)]
+        bound = {copy.node_id: copy.services for copy in binding.copies if copy.node_id}
         found[name] = [
             CopyStatus(
                 id,
@@ -67,10 +70,74 @@ def inventory(
                 bindings.is_enabled and id in bound,
                 [user for user in bound.get(id, ()) if _is_bound_to(view, bindings, user, name)],
                 users[name, id],
+                _state(bindings, binding, id, is_listed=id in reported[name]),
+                record.used_at if (record := bindings.record(name, id)) else 0,
             )
-            for id in dict.fromkeys((*bound, *reported[name], *used))
+            for id in dict.fromkeys((*bound, *reported[name], *in_use[name]))
         ]
     return {name: copies for name, copies in found.items() if copies}
+
+
+def _state(bindings: Bindings, binding: Binding, node_id: str, *, is_listed: bool) -> str:
+    volume, record = binding.volume, bindings.record(binding.volume, node_id)
+    if copy := binding.copy_on(node_id):
+        if not is_listed and copy.state.has_data and bindings.lacks(volume, node_id):
+            return "missing"
+        if not bindings.is_enabled:
+            return "not bound"
+        if bindings.is_outdated(volume, node_id) and bindings.newest_copy(volume, node_id) not in (
+            "",
+            node_id,
+        ):
+            return "outdated"
+        return (
+            "in doubt"
+            if volumerules.doubt(bindings, volume, _rivals(binding, node_id))
+            else "current"
+        )
+    for bound in binding.copies if record and record.state is not RecordState.MOVED else ():
+        if record and record.data_id == bound.data_id:
+            if bindings.newest_copy(volume, bound.node_id) == node_id:
+                return "newest"
+            if record.state is RecordState.CURRENT:
+                return "outdated" if record.generation < bound.generation else "in doubt"
+    if record and record.state is not RecordState.CURRENT:
+        return "outdated" if record.state is RecordState.MOVED else "spare"
+    return "outdated" if node_id in binding.abandoned else "not bound"
+
+
+def _rivals(binding: Binding, node_id: str) -> list[str]:
+    """Return a node and those on which one of its copy's services has written, too."""
+    names = {name for copy in binding.copies if copy.node_id == node_id for name in copy.services}
+    return [c.node_id for c in binding.copies if c.node_id == node_id or names & set(c.services)]
+
+
+def doubts(view: View) -> list[Requirement]:
+    """Return the bound volumes whose newest copy is in doubt, even if a task runs with one."""
+    bindings, found = Bindings(view), {}
+    for _, stored in BINDINGS.all(view) if bindings.is_enabled else ():
+        binding = bindings.get(stored.volume)
+        for id in (copy.node_id for copy in binding.copies if copy.node_id):
+            if doubt := volumerules.doubt(bindings, binding.volume, _rivals(binding, id)):
+                found[binding.volume] = doubt
+    return list(found.values())
+
+
+def awaits_paths(view: View, service: api.Service) -> bool:
+    """True while nodes have yet to report on a path on which `deploy_warnings` depend."""
+    bindings, paths = Bindings(view), mounts.host_paths(service, service.spec.task, 1)
+    written = (mount.path for mount in paths if mount.writes or mount.is_device)
+    return bindings.is_enabled and any(map(bindings.is_unanswered, written))
+
+
+def paths_only_on(view: View, node_id: str) -> dict[str, str]:
+    """Return, by a task's id, the host path that keeps it from running on any other node."""
+    bindings, found = Bindings(view), {}
+    for task in filter(holds_node, view.by(api.Task, "node", node_id)):
+        need = volumerules.requirement(bindings, task)
+        if need and is_path(need.volume) and need.nodes <= {node_id}:
+            found[task.id] = need.volume
+    return found
 
 
 def _is_bound_to(view: View, bindings: Bindings, service_name: str, volume: str) -> bool:
@@ -101,121 +168,87 @@ def deploy_warnings(view: View, service: api.Service) -> Iterator[str]:
     name = spec.annotations.name
     if not bindings.is_enabled or volumes.is_binding_off(spec.annotations.labels):
         return
-    for source in local_sources(spec.task):
-        if concurrency(spec) > 1 and not is_per_slot(source):
+    names = bindings.bound_volumes(service, spec.task, 1)
+    for source in mounts.scaled_out_volumes(service, spec.task):
+        device = mounts.devices(spec.task).get(source, "")
+        if source in names:
+            yield (
+                f"all replicas of {name} run on one node, because they share the volume {source} "
+                f"with another service. To spread them, set the label {VOLUME_BINDING_LABEL}=off"
+            )
+        elif not bindings.nodes_with(device, PathKind.SHARED):
             yield (
                 f"{name} has several replicas, so each node has its own copy of the volume "
                 f"{source}, and a task that moves leaves its data behind. Put {{{{.Task.Slot}}}} "
                 f"into the volume's name, or set the label {VOLUME_BINDING_LABEL}=off if the data "
                 "may be lost"
             )
-    names = bound_volumes(service, spec.task, 1)
-    if names and is_start_first(service):
-        yield (
-            f"{name} is updated start-first, so two tasks have the volume {names[0]} at once. That "
-            "can damage a database: use the update order stop-first"
-        )
-    requirement = volumerules.requirement_of(bindings, service, names, 1) if names else None
-    if requirement and not any(
-        volumerules.allows(bindings, service, id) for id in requirement.nodes
-    ):
+    own = [v for v in bindings.own_volumes(service, spec.task, 1) if mounts.writes(service, v)]
+    written = [f"volume {volume}" for volume in own]
+    for mount in mounts.host_paths(service, spec.task, 1):
+        yield from _directory_warnings(bindings, service, mount)
+        if mount.writes and mounts.is_single(service) and pathrules.binds(bindings, service, mount):
+            written.append(f"directory {mount.path}")
+    orders = {("updated", "update"): spec.update, ("rolled back", "rollback"): spec.rollback}
+    for (verb, noun), config in orders.items():
+        if written and config.order == api.UpdateConfig.UpdateOrder.START_FIRST:
+            yield (
+                f"{name} is {verb} start-first, so two tasks have the {written[0]} at once. That "
+                f"can damage a database: use the {noun} order stop-first"
+            )
+    requirement = volumerules.requirement_of(bindings, service, spec.task, 1)
+    if requirement and not any(bindings.allows(service, id) for id in requirement.nodes):
         excluded = ", which its constraints exclude" if requirement.nodes else ""
         yield f"{name} will wait: {requirement.reason}{excluded}. {requirement.advice}"
     if requirement and volumerules.strays(bindings, service):
         yield f"{name} returns to its data, and its tasks elsewhere stop: {requirement.reason}"
-    for volume in names:
-        yield from _sharing_warnings(view, bindings, service, volume)
+    for volume in names if requirement is None or requirement.nodes else ():
+        yield from _sharing_warnings(bindings, service, volume)
 
 
-def _sharing_warnings(
-    view: View, bindings: Bindings, service: api.Service, volume: str
+def _directory_warnings(
+    bindings: Bindings, service: api.Service, mount: mounts.HostPath
 ) -> Iterator[str]:
-    """Yield the warnings for a service that is new to a volume which other services use."""
-    binding, name = bindings.get(volume), service.spec.annotations.name
-    if binding.node_of(name):
+    name, path = service.spec.annotations.name, mount.path
+    if bindings.nodes_with(path, PathKind.FILE, PathKind.SHARED):
         return
+    everywhere = pathrules.provided_on(bindings, path)
+    provided = everywhere & bindings.allowed_nodes(service)
+    has_replicas = not (mounts.is_single(service) or mount.is_per_slot)
+    if has_replicas and pathrules.binds(bindings, service, mount):
+        yield (
+            f"all replicas of {name} run on one node, because they share the directory {path}. To "
+            f"spread them, set the label {VOLUME_BINDING_LABEL}=off"
+        )
+    silent = [id for id in bindings.allowed_nodes(service) if bindings.report(id) is None]
+    if len(silent) > 1 and mount.creates and pathrules.binds(bindings, service, mount):
+        yield (
+            f"{name} may have to stay on its first node, because "
+            f"{bindings.describe_nodes(path, silent)} cannot say whether they have {path}. If that "
+            "is on shared storage, mount it with `create_host_path: false`"
+        )
+    if mount.writes and len(provided) > 1:
+        yield (
+            f"{name} writes to {path}, which exists on {bindings.describe_nodes(path, provided)}. "
+            "The contents do not follow a task that has to run on another of them"
+        )
+    elif mount.creates and not provided and not pathrules.copy_for(bindings, service, path):
+        others = everywhere | {copy.node_id for copy in bindings.get(path).copies if copy.node_id}
+        if others:
+            where = bindings.describe_nodes(path, others)
+            yield f"{name} may get an empty directory {path}, and not the one on {where}"
+
+
+def _sharing_warnings(bindings: Bindings, service: api.Service, volume: str) -> Iterator[str]:
+    """Yield the warning for a service that cannot have the copy which other services use."""
+    name = service.spec.annotations.name
+    copies = [copy for copy in bindings.get(volume).copies if copy.node_id]
     nodes = volumerules.locate(bindings, volume, service, 1)
-    if binding.copies and not nodes:
-        first = binding.copies[0]
-        has_conflict = first.node_id in volumerules.nodes_with_port_conflict(
-            bindings, service, volume
-        )
-        cause = "its ports in host mode" if has_conflict else "its constraints"
+    if copies and not any(c.node_id in nodes or bindings.can_share(service, c) for c in copies):
+        is_allowed = bindings.allows(service, copies[0].node_id)
+        cause = "its ports in host mode" if is_allowed else "its constraints"
         yield (
-            f"{name} gets an empty copy of the volume {volume}, because {cause} exclude the node "
-            f"{first.hostname}, where other services use that volume"
+            f"{name} gets {'another' if nodes else 'an empty'} copy of the volume {volume}, "
+            f"because {cause} exclude the node {copies[0].hostname}, where other services use "
+            "that volume"
         )
-    allowed = [c for c in binding.copies if volumerules.allows(bindings, service, c.node_id)]
-    if len(nodes) == 1 and len(allowed) > 1:
-        yield (
-            f"the volume {volume} has several copies, and {name} gets the one on node "
-            f"{bindings.hostname(volume, nodes[0])}. To use another, create it with a constraint"
-        )
-
-
-def release(view: View, volume: str, target: api.Node | None) -> tuple[Binding, list[Copy]]:
-    """Return the binding of a volume after a release, and the copies that it gives up.
-
-    Those are the copies on nodes that take no tasks, or else all that no task uses. Their services
-    are bound to `target`, if there is one. If services wait for a choice among copies, and `target`
-    has one of these, only they are bound to it. Raises `FailedPrecondition` if nothing is possible.
-    """
-    bindings = Bindings(view)
-    binding, target_id = bindings.get(volume), target.id if target else ""
-    is_disputed = bool(bindings.copies_since_backup(binding))
-    binding = replace(binding, known_at_backup=())
-    if is_disputed and any(copy.node_id == target_id for copy in binding.copies):
-        return binding, []  # The operator confirms a restored binding as it is.
-    undecided = []
-    for name, ids in sorted(_unbound_services(bindings, volume).items()):
-        if len(ids) == 1:
-            implied = Copy(ids[0], bindings.hostname(volume, ids[0]), (name,))
-            binding = _with_copy(binding, implied)
-        elif target_id in ids:
-            undecided.append(name)
-    others = [copy for copy in binding.copies if copy.node_id != target_id and not undecided]
-    idle = [copy for copy in others if not _is_in_use(view, volume, copy)]
-    released = [copy for copy in idle if bindings.node_state(copy.node_id) != "ready"] or idle
-    if others and not released:
-        raise FailedPrecondition(
-            f"volume {volume} is in use on node {others[0].hostname}. Scale "
-            f"{', '.join(others[0].services)} to 0 first"
-        )
-    if not released and target is None:
-        raise FailedPrecondition(f"volume {volume} is not bound. To choose its node, use --node")
-    copies = {copy.node_id: copy for copy in binding.copies if copy not in released}
-    if target is not None:
-        kept = copies.get(target.id, Copy(target.id, bindings.hostname(volume, target.id)))
-        moved = (service for copy in released for service in copy.services)
-        services = (*kept.services, *moved, *undecided)
-        copies[target.id] = replace(kept, services=services, tentative=False)
-    abandoned = {*binding.abandoned, *(copy.node_id for copy in released)} - {target_id}
-    changed = replace(binding, copies=tuple(copies.values()), abandoned=tuple(sorted(abandoned)))
-    return changed, released
-
-
-def _with_copy(binding: Binding, new: Copy) -> Binding:
-    """Add a copy to a binding, or only its services if the binding has a copy on that node."""
-    copies = {copy.node_id: copy for copy in binding.copies}
-    if old := copies.get(new.node_id):
-        new = replace(old, services=(*old.services, *new.services))
-    return replace(binding, copies=tuple((copies | {new.node_id: new}).values()))
-
-
-def _unbound_services(bindings: Bindings, volume: str) -> dict[str, list[str]]:
-    """Return, by name, the users that have no copy yet, and the nodes that may have their data."""
-    view, binding = bindings.view, bindings.get(volume)
-    users = [(service, 0) for service in bindings.users_of(volume)]
-    for task, requirement in waiting_tasks(view):
-        if requirement.volume == volume and (service := view.get(api.Service, task.service_id)):
-            users.append((service, task.slot))
-    # Once other services are bound, a release is about their copies, not about those of replicas.
-    found = {} if binding.copies else {name: list(ids) for name, ids in binding.scaled_out.items()}
-    for service, slot in users:
-        found[service.spec.annotations.name] = volumerules.locate(bindings, volume, service, slot)
-    return {name: ids for name, ids in found.items() if not binding.node_of(name)}
-
-
-def _is_in_use(view: View, volume: str, copy: Copy) -> bool:
-    bindings, tasks = Bindings(view), view.by(api.Task, "node", copy.node_id)
-    return any(holds_node(task) and volume in bindings.volumes_of(task) for task in tasks)

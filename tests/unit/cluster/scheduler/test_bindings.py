@@ -14,13 +14,13 @@ from swarmctl.stack import compose
 from swarmctl.stack.convert import convert
 from swarmd import api
 from swarmd.base.errors import Conflict, FailedPrecondition
+from swarmd.cluster.controllers.volumes import choice as choices
 from swarmd.cluster.controllers.volumes import transfers, volumes
 from swarmd.cluster.controllers.volumes.binder import VolumeBinder
 from swarmd.cluster.controllers.volumes.bindingreaper import KEEP_SECONDS, BindingReaper
 from swarmd.cluster.model import templating
-from swarmd.cluster.model.restoredvolumes import mark_restored
 from swarmd.cluster.model.states import REJECTED_BY_ENFORCER
-from swarmd.cluster.model.transfers import TRANSFERS, Phase, Transfer
+from swarmd.cluster.model.transfers import Phase, Transfer
 from swarmd.cluster.model.volumes import (
     BINDINGS,
     EXCLUSIVE_VOLUMES_LABEL,
@@ -182,9 +182,12 @@ class Swarm:
                 self.delete(api.Task, task.id)
             self.delete(api.Service, name)
 
-    def release(self, volume: str, node: str = "") -> None:
+    def release(self, volume: str, node: str = "", *, empty: bool = False) -> None:
         view = self.store.view()
-        binding, _ = volumes.release(view, volume, self.node(node) if node else None)
+        if kind := BINDINGS.registration(view, lambda: "e"):
+            self.write(kind)
+            view = self.store.view()
+        binding, _ = choices.release(view, volume, node, 1000, empty=empty or not node)
         self.commit(Plan(tuple(store_binding(view, binding, lambda: f"r{self.number()}"))))
 
     def error(self, name: str) -> str:
@@ -300,10 +303,10 @@ def test_new_service_shares_the_bound_copy_whatever_other_nodes_report() -> None
 
 @pytest.mark.parametrize("choice", "bc")
 def test_operator_chooses_the_copy_of_a_renamed_service(choice: str) -> None:
-    swarm, renamed = Swarm(), service("postgres", "data")
+    swarm, renamed = Swarm(b="data", c="data"), service("postgres", "data")
     assert swarm.deploy(service("backup", "data", on="c"), service("db", "data", on="b")) == "cb"
     [warning] = volumes.deploy_warnings(swarm.store.view(), renamed)
-    assert "has several copies, and postgres gets the one on node" in warning
+    assert "postgres will wait: volume data exists on the nodes b, c" in warning
     swarm.remove("db")
     assert swarm.deploy(renamed) == "-"
     assert swarm.error("postgres").startswith("volume data exists on the nodes b, c. Choose")
@@ -386,6 +389,7 @@ def test_node_is_told_not_to_create_a_volume_while_a_service_that_used_it_exists
         swarm.release("data")
     if event == "new deploy":
         swarm.remove("db")
+        swarm.settle()
         db.id = "another"
         swarm.write(db)
     [task] = tasks_on(db, [""])
@@ -444,14 +448,6 @@ def test_task_that_is_placed_before_the_binder_has_run_joins_the_running_one() -
     assert swarm.deploy(service("y", "v")) == "c"
 
 
-def test_binding_follows_a_task_that_a_docker_leader_has_moved() -> None:
-    swarm = with_db_on_c()
-    swarm.add(service("db", "data"), running_on="b")
-    swarm.settle()
-    swarm.remove("db")
-    assert swarm.deploy(service("db", "data")) == "b"
-
-
 def test_binding_is_committed_with_the_assignment_or_not_at_all() -> None:
     swarm = with_db_on_c()
     swarm.add(service("x", "v"))
@@ -460,7 +456,7 @@ def test_binding_is_committed_with_the_assignment_or_not_at_all() -> None:
     assert {binding.volume for _, binding in BINDINGS.all(swarm.store.view())} == {"data", "v"}
     swarm.add(service("db", "data"))
     plan = Scheduler().plan(swarm.store.view(), KEY, a_context())
-    swarm.release("data", "b")
+    swarm.release("data", "b", empty=True)
     with pytest.raises(Conflict):
         carry_out(swarm.store, plan)
 
@@ -504,7 +500,7 @@ def test_waiting_task_names_volume_node_and_ways_out_until_it_is_released() -> N
     assert swarm.deploy(service("db", "data")) == "-"
     assert swarm.error("db") == (
         "volume data is on node c, which is down. The task starts when that node can run it. "
-        "To continue without the data there, run `swarmctl volume release data`"
+        "To continue without the data there, run `swarmctl volume release data --empty`"
     )
     reasons = [verdict.reason for verdict in verdicts(swarm.store.view(), swarm.tasks("db")[0])]
     assert reasons[0].startswith("volume data is on node c") and "node is down" in reasons[2]
@@ -513,6 +509,7 @@ def test_waiting_task_names_volume_node_and_ways_out_until_it_is_released() -> N
     swarm.report("c", "data")
     swarm.release("data")
     assert swarm.places("db") == "a"
+    swarm.report("a", "data")
     with pytest.raises(FailedPrecondition, match="in use on node a"):
         swarm.release("data")
 
@@ -521,8 +518,9 @@ def test_waiting_task_names_the_move_before_the_release_while_the_data_can_be_re
     swarm = with_db_on_c()
     swarm.deploy(service("app", "files", on="b"))
     assert swarm.deploy(service("db", "data", on="a"), service("both", "data", "files")) == "--"
-    for error in map(swarm.error, ("db", "both")):
-        assert error.index("swarmctl volume move") < error.index("without the data")
+    error = swarm.error("db")
+    assert error.index("swarmctl volume move") < error.index("without the data")
+    assert swarm.error("both").endswith("`swarmctl volume move data b`")
 
 
 def test_host_that_joins_anew_gets_its_volume_only_from_the_operator() -> None:
@@ -532,7 +530,7 @@ def test_host_that_joins_anew_gets_its_volume_only_from_the_operator() -> None:
     swarm.write(again)
     swarm.report("d", "data")
     assert swarm.deploy(service("db", "data")) == "-"
-    assert "on node c, which is removed. If the host has joined again" in swarm.error("db")
+    assert "has joined again, run `swarmctl volume release data --node c`" in swarm.error("db")
     swarm.release("data", "d")
     assert swarm.places("db") == "d"
 
@@ -556,13 +554,13 @@ def test_release_frees_a_task_that_waits_before_its_volume_was_bound(
         old.id, old.status.state, old.desired_state = "db-0", State.FAILED, State.SHUTDOWN
         swarm.write(old)
     assert swarm.deploy(db) == f"{failed_on}-"
-    swarm.release("data", choice)
+    swarm.release("data", choice, empty=True)
     assert swarm.places("db") == failed_on + place
 
 
 @pytest.mark.parametrize("choice", "ab")
 def test_release_chooses_the_copy_that_replicas_return_to(choice: str) -> None:
-    swarm = Swarm()
+    swarm = Swarm(a="data", b="data")
     assert swarm.deploy(service("db", "data", replicas=2)) == "ab"
     swarm.release("data", choice)
     swarm.remove("db")
@@ -673,77 +671,3 @@ def test_mounts_are_not_read_again_for_each_volume(
         assert len(volumes.inventory(view)) == count
         list(volumes.deploy_warnings(view, next(iter(view.all(api.Service)))))
     assert 0 < reads[1] <= 11 * reads[0]
-
-
-def restore(swarm: Swarm) -> None:
-    snapshot = api.StoreSnapshot.FromString(swarm.store.save().SerializeToString())
-    mark_restored(snapshot)
-    swarm.store.restore(snapshot)
-
-
-def reconnect(swarm: Swarm, **reports: str) -> None:
-    for id, names in reports.items():
-        node = swarm.node(id)
-        node.status.state = api.NodeStatus.State.READY
-        node.description.engine.labels[LOCAL_VOLUMES_LABEL] = names
-        swarm.write(node)
-
-
-@pytest.mark.parametrize("choice", "bc")
-@pytest.mark.parametrize("was_moving", [False, True])
-def test_restored_task_waits_for_a_choice_if_a_copy_is_new(choice: str, was_moving: bool) -> None:
-    swarm = with_db_on_c()
-    if was_moving:
-        move = Transfer("move", ("data",), "c", ("b",), Phase.COPYING)
-        swarm.write(api.Extension(id="e", annotations={"name": TRANSFERS.name}))
-        swarm.write(TRANSFERS.new("move", "move", move))
-        swarm.report("b", "data")
-    restore(swarm)
-    assert not TRANSFERS.all(swarm.store.view())
-    reconnect(swarm, a="", c="data")
-    assert swarm.deploy(service("db", "data")) == "-"
-    reconnect(swarm, b="data")
-    assert swarm.places("db") == "-"
-    restore(swarm)  # A backup of the undecided state decides nothing.
-    reconnect(swarm, a="", b="data", c="data")
-    assert swarm.places("db") == "-"
-    assert "has a copy on b that the restored backup does not know" in swarm.error("db")
-    swarm.release("data", choice)
-    assert swarm.places("db") == choice
-
-
-def test_ordinary_restore_needs_no_operator() -> None:
-    swarm = with_db_on_c()
-    swarm.report("a", "data")
-    restore(swarm)
-    reconnect(swarm, a="data", c="data")
-    assert swarm.deploy(service("db", "data")) == "-"
-    swarm.lose("b")
-    assert swarm.places("db") == "c"
-
-
-@pytest.mark.parametrize(("report", "place"), [("", "c"), ("data", "-")])
-def test_running_task_confirms_a_restored_binding_unless_a_copy_is_new(
-    report: str, place: str
-) -> None:
-    swarm = with_db_on_c()
-    swarm.deploy(service("db", "data"))
-    restore(swarm)
-    reconnect(swarm, a="", c="data")
-    assert swarm.places("db") == "c"
-    assert VolumeBinder().plan(swarm.store.view(), "db", a_context()).wake_at
-    reconnect(swarm, b=report)
-    assert swarm.places("db") == "c"
-    swarm.remove("db")
-    swarm.report("b", "data")
-    assert swarm.deploy(service("db", "data")) == place
-
-
-def test_confirming_a_restored_binding_keeps_its_other_copies() -> None:
-    swarm = Swarm()
-    assert swarm.deploy(service("x", "v", on="b"), service("y", "v", on="c")) == "bc"
-    swarm.remove("x", "y")
-    restore(swarm)
-    reconnect(swarm, a="v", b="v", c="v")
-    swarm.release("v", "b")
-    assert swarm.deploy(service("x", "v"), service("y", "v")) == "bc"

@@ -29,4 +29,4 @@ async def test_only_a_container_with_processes_is_a_writer(
     send = api.VolumeOperation(action="SEND", volume="data", transfer_id="move", is_final=True)
     publish = AsyncMock(side_effect=TaskFailed("it has begun"))
     with pytest.raises(TaskFailed, match="can write" if is_refused else "it has begun"):
-        await VolumeData(engine, tmp_path, tmp_path).operate(send, AsyncMock(), publish)
+        await VolumeData(engine, Mock(), tmp_path, tmp_path).operate(send, AsyncMock(), publish)

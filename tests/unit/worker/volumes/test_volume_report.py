@@ -7,8 +7,9 @@ from pathlib import Path
 from aiohttp import web
 
 from swarmd import api
-from swarmd.node.volumes import VolumeReport
+from swarmd.base.clock import SystemClock
 from swarmd.worker.engine.client import EngineConnector
+from swarmd.worker.volumes.localdata import LocalData
 
 LISTED = [
     {"Name": "data", "Driver": "local", "Options": None, "Labels": None},
@@ -21,7 +22,7 @@ LISTED = [
 
 async def test_report_follows_the_engine_and_outlasts_it(tmp_path: Path) -> None:
     listed, socket = list(LISTED), str(tmp_path / "e.sock")
-    report = VolumeReport(EngineConnector(lambda: socket))
+    report = LocalData(EngineConnector(lambda: socket), tmp_path / "copies.json", SystemClock())
 
     async def respond(request: web.BaseRequest) -> web.Response:
         return web.json_response({"Volumes": listed})
@@ -29,7 +30,7 @@ async def test_report_follows_the_engine_and_outlasts_it(tmp_path: Path) -> None
     async def labels() -> dict[str, str]:
         description = api.NodeDescription()
         await report.describe(description)
-        return dict(description.engine.labels)
+        return {key: text for key, text in description.engine.labels.items() if "volumes" in key}
 
     runner = web.ServerRunner(web.Server(respond))
     await runner.setup()
