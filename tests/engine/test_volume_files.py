@@ -169,9 +169,13 @@ async def test_sources_of_bind_mounts_are_found_even_if_a_sandbox_hides_them(
     wanted = {
         f"{root}/{name}": PathKind(name) for name in ("empty", "directory", "file", "missing")
     }
-    paths = hostpaths.HostPaths(node.connector)
+    paths = hostpaths.HostPaths(node.connector, {})
     await paths.survey(wanted, ())
     assert paths.kinds == wanted
+
+    rebooted = hostpaths.HostPaths(node.connector, {path: path for path in wanted})
+    await rebooted.survey(wanted, ())
+    assert rebooted.unmounted == {f"{root}/empty", f"{root}/missing"}
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SWARMD_TREES", "1"))))

@@ -23,6 +23,9 @@ REPORT_BYTES_MAX = 128 << 10
 # nothing has "{}". A task without the label was placed without regard to bindings.
 CLAIMS_LABEL = "swarmd.claims"
 
+# Generations stop growing here, so that no node can push those of others beyond what can be read.
+GENERATION_MAX = 1 << 53
+
 _Id = Annotated[str, Meta(pattern=r"\A[a-zA-Z0-9-]{0,64}\Z")]
 
 
@@ -43,7 +46,7 @@ class CopyRecord(Struct, frozen=True, array_like=True):
     """
 
     data_id: _Id
-    generation: int
+    generation: Annotated[int, Meta(ge=0, le=GENERATION_MAX)]
     state: RecordState = RecordState.CURRENT
     used_at: Annotated[int, Meta(ge=0, lt=1 << 36)] = 0
     moved_to: _Id = ""
@@ -58,7 +61,8 @@ class PathKind(Enum):
     SHARED = "shared"  # on a network or cluster file system
     DIRECTORY = "directory"
     EMPTY = "empty"  # a directory without entries
-    CREATED = "created"  # a directory that was created for a task, not provided by the operator
+    CREATED = "created"  # an empty one that was created for a task, not by the operator
+    WRITTEN = "written"  # such a directory with entries
 
 
 class Report(Struct, frozen=True, omit_defaults=True):
@@ -103,7 +107,7 @@ def next_generation(now: float, *known: int) -> int:
     It is at least `now` (seconds since the epoch), so that it also exceeds the generations that a
     restored state has forgotten.
     """
-    return max(int(now), max(known, default=0) + 1)
+    return min(max(int(now), max(known, default=0) + 1), GENERATION_MAX)
 
 
 def report_of(node: api.Node) -> Report | None:

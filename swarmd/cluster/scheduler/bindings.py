@@ -27,6 +27,8 @@ from swarmd.cluster.store import View, slot_key
 REMOVED_SERVICES_MAX = 32
 NAMED_NODES_MAX = 5
 
+_CLEARED_AT_BOOT = ("/tmp/", "/dev/shm/")
+
 
 def holds_node(task: api.Task) -> bool:
     """True if a task has been assigned, and has neither ended nor been told to stop."""
@@ -188,7 +190,10 @@ class Bindings(Reports):
         binding = replace(stored, copies=())
         for before in stored.copies:
             copy = self.current(source, before)
-            is_gone = is_path(source) and copy.state is CopyState.IDLE
+            if copy.node_id != before.node_id and stored.copy_on(copy.node_id):
+                copy = before  # No node's word replaces the bound copy of another.
+            is_scratch = source.startswith(_CLEARED_AT_BOOT) and copy.state.has_data
+            is_gone = is_scratch or (is_path(source) and copy.state is CopyState.IDLE)
             if self.is_shared(source, copy.node_id) or (
                 is_gone and self.lacks(source, copy.node_id)
             ):

@@ -6,8 +6,10 @@ records, and a directory that the operator has provided on another node may repl
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from swarmd import api
-from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.base.labels import NAMESPACE_LABEL, VOLUME_BINDING_LABEL
 from swarmd.cluster.model.copies import PathKind
 from swarmd.cluster.model.volumes import Copy, CopyState
 from swarmd.cluster.scheduler.bindings import Bindings, holds_node
@@ -15,15 +17,18 @@ from swarmd.cluster.scheduler.mounts import HostPath, is_single
 from swarmd.cluster.scheduler.requirements import Requirement
 
 _K = PathKind
+_OURS = _K.CREATED, _K.WRITTEN
 
 
 def requirement(bindings: Bindings, service: api.Service, mount: HostPath) -> Requirement | None:
     """Return where a task of `service` finds a host path; None if that makes no difference."""
     path, allowed = mount.path, bindings.allowed_nodes(service)
-    provided = provided_on(bindings, path) & allowed
+    provided = provided_on(bindings, path, allowed)
     is_data = binds(bindings, service, mount)
     # A node that cannot say rejects the task if it lacks the path, unless it is told to create it.
-    may_start_empty = is_data and mount.creates and not bindings.nodes_with(path, _K.SHARED)
+    may_start_empty = (
+        is_data and mount.creates and not bindings.nodes_with(path, _K.SHARED, _K.FILE)
+    )
     unknown = frozenset() if may_start_empty else bindings.nodes_with(path, _K.UNKNOWN) & allowed
     if is_data and (copy := copy_for(bindings, service, path)):
         others = (provided | unknown).difference(bindings.get(path).abandoned)
@@ -32,7 +37,9 @@ def requirement(bindings: Bindings, service: api.Service, mount: HostPath) -> Re
         reason = f"directory {path} was given up on {bindings.describe_nodes(path, given_up)}"
         advice = f"To use it again, run `swarmctl volume release {path} --node NODE`"
         return Requirement(path, allowed - given_up, reason, advice)
-    created = bindings.nodes_with(path, _K.CREATED) & allowed if is_data else frozenset()
+    created = bindings.nodes_with(path, *_OURS) & allowed if is_data else frozenset()
+    if not is_data and (provided or not mount.writes):  # The operator may have filled it since.
+        provided |= bindings.nodes_with(path, _K.WRITTEN) & allowed
     if not (found := provided or created):
         return None
     filled = bindings.nodes_with(path, _K.DIRECTORY, _K.SHARED) if is_data else frozenset()
@@ -43,29 +50,30 @@ def requirement(bindings: Bindings, service: api.Service, mount: HostPath) -> Re
     return Requirement(path, found | unknown, reason, advice, filled & found)
 
 
-def provided_on(bindings: Bindings, path: str) -> frozenset[str]:
-    """Return the ids of the nodes on which the operator has provided a path."""
-    if files := bindings.nodes_with(path, _K.FILE):
-        return files | bindings.nodes_with(path, _K.DIRECTORY, _K.SHARED)
-    if shared := bindings.nodes_with(path, _K.SHARED):  # An empty one is a bare mount point.
-        return shared | bindings.nodes_with(path, _K.DIRECTORY)
-    return bindings.nodes_with(path, _K.DIRECTORY, _K.EMPTY)
+def provided_on(bindings: Bindings, path: str, among: Collection[str]) -> frozenset[str]:
+    """Return the ids of those nodes `among` some on which the operator has provided a path."""
+    # Beside a file or shared storage, an empty directory is an accident or a bare mount point.
+    others = bindings.nodes_with(path, _K.FILE, _K.SHARED).intersection(among)
+    found = bindings.nodes_with(path, _K.DIRECTORY) | (
+        others or bindings.nodes_with(path, _K.EMPTY)
+    )
+    return found.intersection(among)
 
 
 def binds(bindings: Bindings, service: api.Service, mount: HostPath) -> bool:
     """True if a host path may hold local data with which the tasks of `service` have to stay."""
-    path = mount.path
+    path, allowed = mount.path, bindings.allowed_nodes(service)
     if mount.is_device:  # Its volume is bound instead.
         return False
-    if bindings.nodes_with(path, _K.FILE, _K.SHARED):
+    if bindings.nodes_with(path, _K.FILE, _K.SHARED) & allowed:
         # Only the node of a bound directory can say that it is something else.
-        known = bindings.nodes_with(path, _K.DIRECTORY, _K.EMPTY, _K.CREATED)
+        known = bindings.nodes_with(path, _K.DIRECTORY, _K.EMPTY, *_OURS)
         if known.isdisjoint(copy.node_id for copy in bindings.get(path).copies):
             return False
     if mount.writes and (is_single(service) or mount.is_per_slot):
         return True
-    is_new = mount.writes and mount.creates and not provided_on(bindings, path)
-    is_known = not bindings.allowed_nodes(service) <= bindings.nodes_with(path, _K.UNKNOWN)
+    is_new = mount.writes and mount.creates and not provided_on(bindings, path, allowed)
+    is_known = not allowed <= bindings.nodes_with(path, _K.UNKNOWN)
     return is_known and bindings.runs_together(service, path, is_own=is_new)
 
 
@@ -80,7 +88,7 @@ def copy_for(bindings: Bindings, service: api.Service, path: str) -> Copy | None
         is_related = (
             sharers(bindings, service, copy)
             or not bindings.services_of(copy)
-            or copy.node_id not in provided_on(bindings, path)
+            or not provided_on(bindings, path, [copy.node_id])
         )
         if copy.node_id and is_related and bindings.can_share(service, copy):
             return copy
@@ -109,7 +117,7 @@ def _bound(
         advice = f"Restore or mount it there. To continue without its data, run {empty}"
         return Requirement(path, others, reason, advice)
     if state in ("down", "removed"):  # Its host may have joined again.
-        existing = bindings.nodes_with(path, _K.CREATED, _K.DIRECTORY)
+        existing = bindings.nodes_with(path, *_OURS, _K.DIRECTORY)
         own |= {id for id in existing if bindings.hostname(path, id) == copy.hostname}
     elif state == "ready" and bindings.can_share(service, copy):
         ids = {other.id for other in sharers(bindings, service, copy)}
@@ -120,7 +128,9 @@ def _bound(
         "The task starts when that node can run it, or when you have copied the directory to "
         "another node"
     )
-    if bindings.nodes_with(path, _K.UNKNOWN, _K.CREATED) - own:
+    if bindings.nodes_with(path, _K.UNKNOWN, *_OURS) - own:
         advice += f", and have run `swarmctl volume release {path} --node NODE`"
+    if copy.node_id in bindings.nodes_with(path, _K.UNKNOWN):
+        advice += f". If it is on shared storage, set the service label {VOLUME_BINDING_LABEL}=off"
     advice += f". To continue without the data there, run {empty}"
     return Requirement(path, own | others, f"directory {path} is on {where}", advice, own)

@@ -46,10 +46,14 @@ WRITE_SECONDS_MAX = 600.0
 
 
 class Saved(Struct, frozen=True, omit_defaults=True):
-    """All that is on disk. `created` has the host directories that were created for tasks."""
+    """All that is on disk. `created` has the host directories that were created for tasks.
+
+    `mount_points` has, by a host path, where the file system that held it was mounted.
+    """
 
     copies: dict[str, CopyRecord] = {}
     created: tuple[str, ...] = ()
+    mount_points: dict[str, str] = {}
     notice: Notice = msgspec.field(default_factory=Notice)
 
 
@@ -61,9 +65,14 @@ def refusal(saved: Saved, task: api.Task, source: str, *, exists: bool) -> str:
     claims, record = claims_of(task), saved.copies.get(source)
     claim, noun = (claims or {}).get(source), "directory" if is_path(source) else "volume"
     if record and (exists or claim) and (fault := _fault(record, claim, exists=exists)):
+        advice = (
+            f"`swarmctl volume release {source} --node NODE` chooses one"
+            if claim
+            else "a constraint can keep this service on the node that has it"
+        )
         return (
             f"volume {source} on this node {fault}. `swarmctl volume ls` shows the current copy, "
-            f"and `swarmctl volume release {source} --node NODE` chooses one"
+            f"and {advice}"
         )
     if is_binding_off(task.service_annotations.labels):
         return ""
@@ -162,6 +171,11 @@ class CopyRecords:
                 )
             )
 
+    async def note_mount_points(self, mount_points: dict[str, str]) -> None:
+        """Replace `Saved.mount_points`."""
+        async with self._lock:
+            await self._store_if_possible(replace(self.saved, mount_points=mount_points))
+
     async def take_notice(self, notice: Notice) -> None:
         """Keep the leader's notice. `reconcile` applies it."""
         async with self._lock:
@@ -241,7 +255,9 @@ class CopyRecords:
         forgotten: Collection[str] = (),
     ) -> None:
         copies = {n: record for n, record in self.saved.copies.items() if n not in forgotten}
-        saved = Saved({**copies, **changed}, created or self.saved.created, self.saved.notice)
+        saved = replace(
+            self.saved, copies={**copies, **changed}, created=created or self.saved.created
+        )
         if saved == self.saved:
             return
 

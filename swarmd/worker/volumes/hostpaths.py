@@ -13,7 +13,7 @@ import re
 import shlex
 import stat
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path, PurePath
@@ -94,16 +94,32 @@ def look(path: str, mounts: list[Mount]) -> PathKind:
     return PathKind.DIRECTORY
 
 
-class HostPaths:
-    """What the host has at some paths, as of the last `survey` of each."""
+class _Sight(NamedTuple):
+    kind: PathKind = PathKind.UNKNOWN
+    mount_point: str = "/"
 
-    def __init__(self, engine: EngineConnector) -> None:
+
+def _sight_of(path: str, mounts: list[Mount]) -> _Sight:
+    real = path if is_shared(path, mounts) else os.path.realpath(path)
+    return _Sight(look(path, mounts), mount_of(real, mounts).point)
+
+
+class HostPaths:
+    """What the host has at some paths, as of the last `survey` of each.
+
+    `mount_points` has, by path, where its file system was mounted. While that mount is absent, as
+    after a reboot without a data disk, the path is `unmounted` and counts as missing.
+    """
+
+    def __init__(self, engine: EngineConnector, mount_points: Mapping[str, str]) -> None:
+        self.mount_points = dict(mount_points)
+        self.unmounted: set[str] = set()
         self.kinds: dict[str, PathKind] = {}
         self._calls = engine.calls
         self._helper = HelperContainer(engine, HELPER_NAME)
         self._engine_root = ""
         self._lock = asyncio.Lock()
-        self._looking: Future[dict[str, PathKind]] | None = None
+        self._looking: Future[dict[str, _Sight]] | None = None
 
     async def survey(self, paths: Collection[str], urgent: Collection[str]) -> None:
         """Update `kinds`. A helper container is started only for new and for `urgent` paths."""
@@ -112,35 +128,51 @@ class HostPaths:
         async with self._lock:
             try:
                 seen = await self._look(list(paths))
-                self.kinds |= {p: kind for p, kind in seen.items() if kind is not PathKind.UNKNOWN}
-                hidden = [path for path, kind in seen.items() if kind is PathKind.UNKNOWN]
+                hidden = [path for path in seen if seen[path].kind is PathKind.UNKNOWN]
+                self._note({path: seen[path] for path in seen.keys() - set(hidden)})
                 due = [path for path in hidden if path in urgent or path not in self.kinds]
                 for first in range(0, len(due), PATHS_PER_HELPER):
-                    self.kinds |= await self._ask_helper(due[first : first + PATHS_PER_HELPER])
+                    self._note(await self._ask_helper(due[first : first + PATHS_PER_HELPER]))
             except (SwarmError, HTTPError, OSError, ValueError, LookupError) as error:
                 log.warning("the sources of bind mounts cannot be examined: %r", error)
                 self.kinds = dict.fromkeys(paths, PathKind.UNKNOWN) | self.kinds
 
-    async def _look(self, paths: list[str]) -> dict[str, PathKind]:
+    def keep_only(self, paths: Collection[str]) -> None:
+        """Forget all other paths."""
+        self.kinds = {path: kind for path, kind in self.kinds.items() if path in paths}
+        self.mount_points = {p: point for p, point in self.mount_points.items() if p in paths}
+        self.unmounted.intersection_update(paths)
+
+    def _note(self, seen: Mapping[str, _Sight]) -> None:
+        for path, (kind, point) in seen.items():
+            is_bare = kind in (PathKind.MISSING, PathKind.EMPTY)
+            if is_bare and len(point) < len(self.mount_points.get(path, "/")):
+                self.unmounted.add(path)
+                self.kinds[path] = PathKind.MISSING
+            else:
+                self.unmounted.discard(path)
+                self.kinds[path], self.mount_points[path] = kind, point
+
+    async def _look(self, paths: list[str]) -> dict[str, _Sight]:
         """Look in a thread that may hang on a dead disk without delaying the daemon's exit."""
         self._engine_root = self._engine_root or (await self._calls().get("/info"))["DockerRootDir"]
         if self._looking is not None and not self._looking.done():
             raise TimeoutError("a file system does not respond")
-        result = self._looking = Future[dict[str, PathKind]]()
+        result = self._looking = Future[dict[str, _Sight]]()
         result.set_running_or_notify_cancel()
 
         def run() -> None:
-            seen = dict.fromkeys(paths, PathKind.UNKNOWN)
+            seen = dict.fromkeys(paths, _Sight())
             with suppress(OSError, ValueError):
                 mounts = parse_mounts(os.fsdecode(Path("/proc/self/mountinfo").read_bytes()))
                 if look(self._engine_root, mounts) is not PathKind.MISSING:  # not in a container
-                    seen = {path: look(path, mounts) for path in paths}
+                    seen = {path: _sight_of(path, mounts) for path in paths}
             result.set_result(seen)
 
         threading.Thread(target=run, name="host-paths", daemon=True).start()
         return await asyncio.wait_for(asyncio.wrap_future(result), LOOK_SECONDS)
 
-    async def _ask_helper(self, paths: list[str]) -> dict[str, PathKind]:
+    async def _ask_helper(self, paths: list[str]) -> dict[str, _Sight]:
         command = shlex.join(["chroot", HOST_ROOT, "/bin/sh", "-c", _SCRIPT, "sh", *paths])
         output = await self._helper.read_host(f"{command}; echo; cat /proc/self/mountinfo")
         lines, _, table = output.replace("\r\n", "\n").partition("\n\n")
@@ -148,5 +180,6 @@ class HostPaths:
         mounts, found = [m._replace(point=m.point.removeprefix(HOST_ROOT)) for m in below], {}
         for path, line in zip(paths, lines.split("\n"), strict=True):
             kind, _, real = line.partition(" ")
-            found[path] = PathKind.SHARED if is_shared(real, mounts) else PathKind(kind)
+            seen = PathKind.SHARED if is_shared(real, mounts) else PathKind(kind)
+            found[path] = _Sight(seen, mount_of(real, mounts).point)
         return found

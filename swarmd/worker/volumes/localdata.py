@@ -20,10 +20,12 @@ from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.base.files import replace_durably
 from swarmd.base.labels import HOST_FACILITY, REPORT_LABEL
+from swarmd.base.ratelimit import LogThrottle
 from swarmd.cluster.model import volumes
 from swarmd.cluster.model.copies import REPORT_BYTES_MAX, PathKind, Report, claims_of
-from swarmd.cluster.scheduler.mounts import mounted_volumes
+from swarmd.cluster.scheduler.mounts import devices, mounted_volumes
 from swarmd.transport.http.errors import HTTPError
+from swarmd.worker.engine.base import TaskFailed
 from swarmd.worker.engine.client import EngineConnector
 from swarmd.worker.engine.container import Json
 from swarmd.worker.engine.helper import HelperContainer
@@ -31,16 +33,18 @@ from swarmd.worker.volumes.copyrecords import CopyRecords, Saved
 from swarmd.worker.volumes.hostpaths import HostPaths
 
 log = logging.getLogger(__name__)
+log.addFilter(LogThrottle())
 
 # A volume plugin that hangs delays the engine's list, but must not delay the node's session.
 LIST_TIMEOUT_SECONDS = 3.0
 SURVEY_SECONDS = 10.0
 # How often the use of volumes is recorded, and the paths that need a helper container are examined.
 THOROUGH_SECONDS = 3600.0
-ANONYMOUS_MAX = 32  # services in a report, and paths of each
+ANONYMOUS_MAX = 24  # services in a report, and paths of each
 HOLDER_NAME = "swarmd-volume-holder"
 
 _ANONYMOUS = re.compile(r"[0-9a-f]{64}")
+_IF_CREATED = {PathKind.EMPTY: PathKind.CREATED, PathKind.DIRECTORY: PathKind.WRITTEN}
 _ENGINE_ERRORS = (SwarmError, HTTPError, OSError, LookupError, TypeError, AttributeError)
 
 
@@ -54,7 +58,7 @@ class LocalData:
         self.records = CopyRecords(_load(file), write, clock, SystemEntropy())
         self._calls = engine.calls
         self._clock = clock
-        self._paths = HostPaths(engine)
+        self._paths = HostPaths(engine, self.records.saved.mount_points)
         self._holder = HelperContainer(engine, HOLDER_NAME)
         self._listed: dict[str, Json] | None = None  # the engine's named volumes
         self._anonymous: dict[str, list[str]] = {}
@@ -75,8 +79,10 @@ class LocalData:
                     await self._note_running()
             elif notice.awaited and now >= asked_at + SURVEY_SECONDS:
                 asked_at, urgent = now, notice.awaited
-            self._paths.kinds = {p: kind for p, kind in self._paths.kinds.items() if p in paths}
-            await self._paths.survey(paths if self._listed is not None else (), urgent)
+            if self._listed is not None:
+                self._paths.keep_only(paths)
+                await self._paths.survey(paths, urgent)
+                await self.records.note_mount_points(dict(self._paths.mount_points))
             if labels != (labels := self._labels()):
                 redescribe()
             await until(changed, SURVEY_SECONDS if paths else THOROUGH_SECONDS)
@@ -108,7 +114,19 @@ class LocalData:
         paths.update(filter(volumes.is_path, claims_of(task) or ()))  # Podman creates any.
         watched = self.records.saved.notice.paths  # Missing parents are created, too.
         paths |= {above for above in watched if any(p.startswith(f"{above}/") for p in paths)}
-        await self._paths.survey(paths, paths)
+        mounted = {
+            *devices(task.spec).values(),
+            *(posixpath.normpath(m.source) for m in spec.mounts),
+        }
+        await self._paths.survey(
+            paths | (mounted & self._paths.mount_points.keys()),
+            paths | self._paths.unmounted,
+        )
+        for path in sorted(mounted & self._paths.unmounted):
+            raise TaskFailed(
+                f"{path} was on a file system at {self._paths.mount_points[path]}, which is not "
+                f"mounted on this node. Mount it. If it is gone for good, put any file into {path}"
+            )
         kinds = {path: self._paths.kinds.get(path) for path in sorted(paths)}
         directories = {path: kind is not PathKind.MISSING for path, kind in kinds.items()}
         if sources := directories | await self._volumes_of(task):
@@ -122,7 +140,7 @@ class LocalData:
         yield
         mounts = container.get("Mounts") or ()
         paths = [
-            m["Destination"][:200] for m in mounts if _ANONYMOUS.fullmatch(m.get("Name") or "")
+            m["Destination"][:100] for m in mounts if _ANONYMOUS.fullmatch(m.get("Name") or "")
         ]
         former = self._anonymous.pop(task.service_id, [])
         if paths:
@@ -156,10 +174,10 @@ class LocalData:
     async def _volumes_of(self, task: api.Task) -> dict[str, bool]:
         """Return whether each local volume of a task exists, or can be created without a loss."""
         mounts = task.spec.container.mounts
-        devices = {m.source for m in mounts if "device" in m.volume_options.driver_config.options}
+        elsewhere = {m.source for m in mounts if "device" in m.volume_options.driver_config.options}
         found = {name: await self._find(name) for name in mounted_volumes(task)}
         local = (name for name, volume in found.items() if volume is None or self._is_local(volume))
-        return {name: found[name] is not None or name in devices for name in local}
+        return {name: found[name] is not None or name in elsewhere for name in local}
 
     async def _find(self, name: str) -> Json | None:
         try:
@@ -201,14 +219,16 @@ class LocalData:
             if shared := self._listed.keys() - local:
                 labels[volumes.SHARED_VOLUMES_LABEL] = _joined(shared)
         paths = {p: kind for p in saved.notice.paths if (kind := self._paths.kinds.get(p))}
-        for path in saved.created:
-            if paths.get(path) in (PathKind.DIRECTORY, PathKind.EMPTY):
-                paths[path] = PathKind.CREATED
-        # A node with too much to report counts as one that keeps no records, but still obeys them.
-        for report in (Report(saved.copies, paths, self._anonymous), Report(saved.copies)):
-            text = msgspec.json.encode(report, order="deterministic")
-            if len(text) <= REPORT_BYTES_MAX and (labels or saved.copies):
+        for path in paths.keys() & saved.created:
+            paths[path] = _IF_CREATED.get(paths[path], paths[path])
+        while labels or saved.copies:
+            report = Report(saved.copies, paths, self._anonymous)
+            if len(text := msgspec.json.encode(report, order="deterministic")) <= REPORT_BYTES_MAX:
                 return labels | {REPORT_LABEL: text.decode()}
+            log.warning("this node has too many volumes and host paths to report them all")
+            if not paths:  # It then counts as a node without records, but still obeys them.
+                break
+            paths = {path: paths[path] for path in sorted(paths, key=len)[: len(paths) * 3 // 4]}
         return labels
 
 

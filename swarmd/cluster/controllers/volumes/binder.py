@@ -109,7 +109,7 @@ def _bound(
     is_claimed = any(holds_node(task) and source in (claims_of(task) or ()) for task in tasks)
     may_follow = is_path(source) and not is_claimed
     if not binding.node_of(name) or (
-        may_follow and running <= pathrules.provided_on(bindings, source)
+        may_follow and running <= pathrules.provided_on(bindings, source, running)
     ):
         if len(running) == 1 and running.isdisjoint(bindings.old_copies(source)):
             binding = bindings.bind(source, bindings.copy_on(source, min(running)), [service])

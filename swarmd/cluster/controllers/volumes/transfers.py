@@ -478,7 +478,8 @@ def _check_target(
         if service := bindings.service_of(sample):
             for mount in host_paths(service, sample.spec, sample.slot):
                 need = pathrules.requirement(bindings, service, mount)
-                if need and node.id not in need.nodes | pathrules.provided_on(bindings, mount.path):
+                provided = pathrules.provided_on(bindings, mount.path, bindings.node_ids)
+                if need and node.id not in need.nodes | provided:
                     raise FailedPrecondition(f"{name} also needs {mount.path}: copy it to {host}")
         unbound = edit(sample)  # Otherwise the first filter would demand the present node.
         unbound.node_id, unbound.status.state = node.id, api.TaskState.ASSIGNED

@@ -212,7 +212,7 @@ def _directory_warnings(
     name, path = service.spec.annotations.name, mount.path
     if bindings.nodes_with(path, PathKind.FILE, PathKind.SHARED):
         return
-    everywhere = pathrules.provided_on(bindings, path)
+    everywhere = pathrules.provided_on(bindings, path, bindings.node_ids)
     provided = everywhere & bindings.allowed_nodes(service)
     has_replicas = not (mounts.is_single(service) or mount.is_per_slot)
     if has_replicas and pathrules.binds(bindings, service, mount):

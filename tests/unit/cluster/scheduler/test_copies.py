@@ -71,7 +71,7 @@ def warnings(swarm: Swarm, deployed: api.Service) -> str:
         ({"b": CopyRecord("id", 6, RecordState.RECEIVED)}, "c", "current spare"),
         ({"c": CopyRecord("id", 4)}, "-", "in doubt"),
         ({"c": CopyRecord("another", 9)}, "-", "in doubt"),
-        ({"a": CopyRecord("guessed", 10**30)}, "c", "current not bound"),
+        ({"a": CopyRecord("guessed", 1 << 53)}, "c", "current not bound"),
         ({"a": moved(9, "a")}, "-", "in doubt outdated"),
     ],
 )
@@ -141,6 +141,7 @@ def test_binding_of_version_0_2_0_is_adopted(tentative: bool, state: CopyState) 
     [
         ("mmm", "cmm", "aa-", False),
         ("mmm", "ccc", "aa-", False),  # A global service has created the others.
+        ("mmm", "www", "aa-", False),
         ("mmm", "cuu", "aa-", False),
         ("mmm", "cmd", "aac", False),
         ("mmd", "mmd", "cc-", False),
@@ -175,6 +176,8 @@ def test_task_stays_with_its_directory(
         ("mmm", [mounting(service("x")), mounting(service("y", on="c"))], "cc"),
         ("ddd", [mounting(service("x")), mounting(service("y"))], "aa"),
         ("ddd", [mounting(service(name, replicas=3)) for name in "xy"], "abcabc"),
+        ("cmw", [mounting(service("x"), readonly=True)], "c"),
+        ("wdd", [mounting(service("x", replicas=3), readonly=True)], "abc"),
         ("sss", [mounting(service("x")), mounting(service("y"))], "ab"),
         ("fff", [mounting(service("x")), mounting(service("y"))], "ab"),
         ("mmm", [mounting(service("x", replicas=2), readonly=True), mounting(service("y"))], "aaa"),
@@ -196,6 +199,32 @@ def test_task_waits_for_the_one_of_a_removed_service_that_still_writes_to_its_di
     view = swarm.store.view()
     wait = handover_wait(view, Bindings(view), swarm.tasks("renamed")[0], now=0)
     assert wait is not None and PATH in wait.reason
+
+
+@pytest.mark.parametrize("generation", [1 << 53, 10**4300 - 1], ids=["highest", "unreadable"])
+def test_no_reported_generation_prevents_a_choice(generation: int) -> None:
+    swarm = Swarm()
+    record(swarm, "c", CopyRecord("id", 5))
+    assert swarm.deploy(service("db", "data")) == "c"
+    record(swarm, "a", CopyRecord("id", generation))
+    swarm.release("data", "c")
+    assert restart(swarm, "db") == "c"
+
+
+def test_node_cannot_move_its_copy_onto_the_bound_one_of_another() -> None:
+    swarm = Swarm()
+    record(swarm, "c", CopyRecord("other", 5))
+    record(swarm, "a", CopyRecord("id", 5))
+    assert swarm.deploy(service("db", "data", on="c"), service("x", "data", on="a")) == "ca"
+    record(swarm, "a", moved(9, "c"))
+    assert restart(swarm, "db") + restart(swarm, "x") == "c-"
+
+
+def test_directory_that_a_reboot_clears_is_created_again() -> None:
+    swarm = Swarm()
+    assert swarm.deploy(mounting(service("x"), path="/tmp/cache")) == "a"
+    swarm.report("a", json.dumps({"paths": {"/tmp/cache": "missing"}}), REPORT_LABEL)
+    assert restart(swarm, "x") == "a"
 
 
 def test_new_swarm_of_the_same_hosts_finds_the_newest_copy() -> None:
