@@ -17,6 +17,7 @@ STORIES = {
     "the manager's disk goes back": "move:1 disk-snapshot:0",
     "a restore loses the new node": "move:1 restore:1",
     "a Docker Engine leads": "docker-leads:0",
+    "it leads while a renamed service waits": "power-off:0 redeploy:1 docker-leads:0",
     "the old copy is gone": "move:1 remove-old:0 disk-snapshot:0",
     "the choice of an empty copy is forgotten": "choose:1 forced-cluster:1",
 }

@@ -51,6 +51,7 @@ def test_each_label_of_swarmd_has_been_decided() -> None:
     keys = {value for name, value in vars(labels).items() if name.endswith("_LABEL")}
     allowed = {key for key in keys for place in ALLOWED_LABELS.values() if place.fullmatch(key)}
     not_reserved, of_nodes = {labels.NAMESPACE_LABEL, labels.IMAGE_LABEL}, {labels.DRAIN_LABEL}
+    of_nodes |= {labels.REPORT_LABEL}
     assert keys - allowed == not_reserved | of_nodes | {labels.CONTAINER_DOMAINS_LABEL}
 
 

@@ -77,9 +77,13 @@ def _awaited_paths(bindings: Bindings) -> Iterator[str]:
 
 def _tied_services(bindings: Bindings, binding: Binding) -> list[str]:
     """Return the ids of the services of which one task has its data in a binding's copy."""
-    used = (copy for copy in binding.copies if copy.state.has_data)
-    services = (service for copy in used for service in bindings.services_of(copy))
-    return [s.id for s in services if mounts.is_single(s) or bindings.binds_slots(s)]
+    ids = set[str]()
+    for copy in (copy for copy in binding.copies if copy.state is not CopyState.NEW):
+        # A service whose first task still waits is not bound yet.
+        sharing = (s for s in bindings.users_of(binding.volume) if bindings.can_share(s, copy))
+        services = (*bindings.services_of(copy), *sharing)
+        ids.update(s.id for s in services if mounts.is_single(s) or bindings.binds_slots(s))
+    return sorted(ids)
 
 
 def _mounted(view: View) -> tuple[dict[str, list[str]], set[str]]:
