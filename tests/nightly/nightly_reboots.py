@@ -15,8 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.history import export_commit
 from tests.harness.lab.dataplane import open_socket
-from tests.harness.lab.engines import Engine, engine_major, require_engine, wait_until
+from tests.harness.lab.engines import Engine, engine_major, gate, require_engine, wait_until
 from tests.harness.lab.overlay import PROGRAMS, WEB, Lab
 from tests.harness.lab.podman import Podman
 from tests.harness.lab.process import ROOT
@@ -75,18 +76,17 @@ def fetch(lab: Lab, port: int) -> str:
     return lab.lan.host("client").run(command, check=False).stdout
 
 
-def wait_serving(lab: Lab) -> list[str]:
-    """Wait until each service responds at its port and its name. Returns who responds."""
-    found = []
+def wait_serving(lab: Lab) -> None:
+    """Wait until each service responds at its port and its name."""
     for name, port in PORTS.items():
         try:
-            found.append(wait_until(f"{name} responds", lambda p=port: fetch(lab, p), 120, 0.5))
+            wait_until(f"{name} responds", lambda p=port: fetch(lab, p), 120, 0.5)
         except TimeoutError as error:
             error.add_note(lab.manager.docker("service", "ps", "--no-trunc", name).stdout)
             raise
     for name in NETWORKS:
-        assert lab.inside("m", name, f"timeout 30 wget -qO- {name}").stdout
-    return found
+        response = lab.inside("m", name, f"timeout 15 wget -qO- {name}").stdout
+        assert response, lab.manager.docker("network", "inspect", "--verbose", name).stdout
 
 
 def restart_engine(lab: Lab) -> None:
@@ -143,12 +143,22 @@ def test_containers_get_their_networks_back_after_a_restore_in_place(
     wait_plain(lab)
 
 
+@pytest.mark.parametrize("lab", ["docker"], indirect=True)
+def test_tasks_that_end_while_both_programs_are_stopped_get_no_connections(lab: Lab) -> None:
+    node = start_swarm(lab)
+    node.stop()
+    lab.kill_network_service("m")
+    restart_engine(lab)
+    node.start()
+    for _ in range(2):  # round robin would reach a former task
+        wait_serving(lab)
+
+
 @pytest.fixture(scope="module")
 def former(tmp_path_factory: pytest.TempPathFactory) -> Path:
     source = tmp_path_factory.mktemp("former")
-    archive = subprocess.check_output(["git", "archive", VERSION_0_2_0, "swarmd"], cwd=ROOT)
-    subprocess.run(["tar", "-x", "-C", source], input=archive, check=True)
-    subprocess.run([sys.executable, "-m", "compileall", "-q", source], check=True)
+    gate(export_commit(VERSION_0_2_0, source))
+    subprocess.run([sys.executable, "-m", "compileall", "-q", source / "swarmd"], check=True)
     return source
 
 

@@ -50,6 +50,7 @@ class Endpoints:
         """Called for a task that is broken, or that reached the network service late."""
         self._applied: dict[str, tuple[TaskConfig, TaskResult]] = {}
         self._unsent: set[str] = set()
+        self._has_read_service = False  # until then it may hold tasks that `wanted` lacks
         self._withdrawn_at: dict[str, float] = {}
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._synced = asyncio.Event()
@@ -129,6 +130,8 @@ class Endpoints:
         self._withdrawn_at.pop(task_id, None)
         self.exposed.pop(task_id, None)
         if self.wanted.pop(task_id, None) is None:
+            if not (self._has_read_service or self.why_unusable()):
+                self._unsent.add(task_id)
             return False
         await self._try_send(task_id)
         return True
@@ -140,6 +143,7 @@ class Endpoints:
         """
         if restarted:
             held = await self._client.tasks()
+            self._has_read_service = True
             for task_id, config in held.items():
                 if task_id not in self._unsent:
                     self.wanted.setdefault(task_id, config)

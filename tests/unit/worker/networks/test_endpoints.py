@@ -211,6 +211,14 @@ async def test_the_service_gets_what_it_has_missed_or_lost() -> None:
     assert not service.held and not endpoints.task_ids()
 
 
+async def test_a_task_that_ends_before_the_first_contact_is_not_taken_over() -> None:
+    service = FakeService()
+    service.held["t1"] = task_config(a_task(), SPEC, TaskState.SERVING)
+    await service.endpoints.delete("t1")
+    await service.endpoints.sync(restarted=True)
+    assert not service.held and not service.endpoints.task_ids()
+
+
 async def test_tasks_of_an_earlier_run_are_found() -> None:
     service = FakeService()
     service.held["t1"] = task_config(a_task(), SPEC, TaskState.SERVING)
