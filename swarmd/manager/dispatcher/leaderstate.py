@@ -47,6 +47,8 @@ REPORTS_MAX = 10_000
 FLUSH_SECONDS = 0.1
 IDLE_SECONDS = 1.0
 RETRY_SECONDS = 1.0
+# A leader that needs longer to hear from a quorum counts as having been cut off.
+QUORUM_SECONDS_MAX = 2.0
 # How long other nodes wait in a crowded swarm for each new or changed task that one is sent. A
 # Docker Engine node makes five calls to report on it, of about 1 ms each, and heartbeats need time,
 # too.
@@ -118,6 +120,8 @@ class LeaderState:
         )
         self._unpublished: dict[tuple[str, str], None] = {}  # (volume id, node id)
         self._marks: dict[str, tuple[api.NodeStatus.State, str]] = {}
+        self._marked_at = 0.0  # monotonic seconds, of the oldest of `_marks`
+        self._excused: set[str] = set()  # since their last registration: see `_confirm_marks`
         self._orphans: dict[str, None] = {}  # node ids
         self._sending = asyncio.Lock()
         self._send_at = 0.0  # monotonic seconds; see `wait_to_send`
@@ -188,6 +192,7 @@ class LeaderState:
         self.table.forget(node_id)
         self.keys.forget(node_id)
         self._marks.pop(node_id, None)
+        self._excused.discard(node_id)
         self._updates.forget(node_id)
         self._bytes.forget(node_id)
         self.hub.assignments.wake(node_id)
@@ -250,6 +255,7 @@ class LeaderState:
     ) -> None:
         """Write READY, description and address; returns when they are committed."""
         self._marks.pop(node_id, None)
+        self._excused.discard(node_id)
         await self._check_name(node_id, description or api.NodeDescription(), addr)
         await self._committer.update(lambda tx: writes.mark_ready(tx, node_id, description, addr))
         self.require_open()
@@ -299,6 +305,8 @@ class LeaderState:
         self.table.remove(node_id)
         if self._store.view().get(api.Node, node_id) is not None:
             self.table.add_down(node_id, self._clock.monotonic())
+            if not self._marks:
+                self._marked_at = self._clock.monotonic()
             self._marks[node_id] = (state, text)
             self._pending.set()
         self.hub.wake_node(node_id)
@@ -389,11 +397,26 @@ class LeaderState:
             self._pending.set()
             raise
 
+    async def _confirm_marks(self) -> None:
+        """Wait for a quorum, and drop the queued DOWN marks if that was out of reach.
+
+        To a leader that is cut off, all nodes are silent. Its marks would be committed after the
+        outage, and end sound tasks. A node is excused only once, so that a slow leader acts too.
+        """
+        await self._committer.update(lambda tx: None)  # leaves nothing in the log
+        now = self._clock.monotonic()
+        down = {
+            id for id, (state, _) in self._marks.items() if state == writes.DOWN
+        } - self._excused
+        if down and now > self._marked_at + QUORUM_SECONDS_MAX:
+            log.info("the other managers were out of reach: silent nodes get more time")
+            self._excused |= down
+            self._marks = {id: mark for id, mark in self._marks.items() if id not in down}
+            self.table.excuse(sorted(down), now)
+
     async def _flush_marks(self) -> None:
         if self._marks:
-            # To a leader that is cut off, all nodes are silent. Its entry would be committed after
-            # the outage, and end sound tasks. A change that writes nothing waits for a quorum.
-            await self._committer.update(lambda tx: None)
+            await self._confirm_marks()
         batched = list(writes.node_batches(self._store.view(), list(self._marks)))
         written = {node_id for batch in batched for node_id in batch}
         self._marks = {id: mark for id, mark in self._marks.items() if id in written}

@@ -9,6 +9,8 @@ with an empty table.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec import Struct
 
 from swarmd.base.entropy import Entropy, new_id
@@ -165,6 +167,15 @@ class NodeTable:
         """Give a node the full time for its next heartbeat, because it is registering now."""
         if node_id in self._records:
             self._expect_by(node_id, now + self.choose_period() * GRACE_PERIODS)
+
+    def excuse(self, expired: Iterable[str], now: float) -> None:
+        """Take `expired` nodes back, and give all nodes the time that a new leader would."""
+        for node_id in expired:
+            self._down.disarm(node_id)
+            self._records.setdefault(node_id, Record(session_id="", registered=float("-inf")))
+        for node_id in self._records:
+            later = now + self.choose_period() * GRACE_PERIODS_UNKNOWN
+            self._expect_by(node_id, max(later, self._expiry.at(node_id) or now))
 
     def hung_up(self, node_id: str, session_id: str, now: float) -> None:
         """Let a node whose connection was closed expire sooner: its process may have ended."""

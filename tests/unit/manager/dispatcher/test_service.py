@@ -429,9 +429,7 @@ async def test_heartbeats_keep_a_node_up_and_write_nothing(world: World) -> None
         commits = world.committer.commits
         for _ in range(100):
             assert 4.5 <= await world.heartbeat("a", message.session_id) <= 5.5
-            world.clock.advance(5)
-            world.leader_state.tick(world.clock.monotonic())
-        await world.leader_state.flush()
+            await world.pass_seconds(5)
         assert world.node("a").status.state == N.READY
         # b did not return after the change of leadership. Marking it is the only write.
         assert world.committer.commits == commits + 1
@@ -607,6 +605,18 @@ async def test_a_leader_that_is_cut_off_leaves_no_verdict_in_its_log(
         with pytest.raises(Aborted):
             await world.pass_seconds(17)
         assert world.node("a").status.state == N.READY
+        await stream.aclose()
+
+
+async def test_silence_without_a_quorum_is_excused_once(world: World) -> None:
+    async with world.leading():
+        stream, _ = await world.register()
+        world.committer.before = lambda: world.clock.advance(3)
+        await world.pass_seconds(17)
+        await world.pass_seconds(20)
+        assert world.node("a").status.state == N.READY
+        await world.pass_seconds(20)
+        assert world.node("a").status.state == N.DOWN
         await stream.aclose()
 
 
