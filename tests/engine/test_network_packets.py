@@ -333,6 +333,19 @@ def test_connections_to_a_task_that_is_gone_are_reset(
                 exchange(stream)
 
 
+def test_server_is_reset_when_its_client_is_gone(lab: ServiceLab) -> None:
+    a, b, _ = lab.nodes
+    b.put(task("bystander", at(FRONT, "10.0.1.51")))
+    client, server = b.start(task("client", at(FRONT, "10.0.1.50"))), a.start(web(1))
+    wait_for("web.1", client, VIP)
+    with open_socket(client, socket.SOCK_STREAM) as stream:
+        stream.connect((VIP, PORT))
+        assert exchange(stream)[0] == "web.1"
+        b.remove("client")  # its interface goes first, so it sends nothing more
+        sessions = ["ss", "-Htn", "state", "established"]
+        wait_until("the server has no session", lambda: not server.run(sessions).stdout)
+
+
 def test_connections_outlast_a_network_service_that_the_gossip_gives_up(lab: ServiceLab) -> None:
     a, b, _ = lab.nodes
     client = b.start(task("client", at(FRONT, "10.0.1.50")))

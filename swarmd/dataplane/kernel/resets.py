@@ -18,6 +18,7 @@ from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
+from itertools import islice
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -39,6 +40,9 @@ LINGER_SECONDS = 60.0
 # Probes are repeated, because after an outage the way back may open later than the way there.
 PROBE_COUNT = 5
 PROBE_INTERVAL_SECONDS = 4.0
+_PROBES_PER_CALL = 500  # passes need the router's thread too
+
+_Groups = dict[tuple[str, ...], list[Connection]]  # by the options of `conntrack -D`
 
 
 class ConnectionResets:
@@ -50,23 +54,29 @@ class ConnectionResets:
     def __init__(self, router: NetworkNamespace) -> None:
         self._router = router
         self._overlays: Sequence[Overlay] = ()
-        self._due: dict[tuple[str, ...], list[Connection]] = {}  # by conntrack's selector
+        self._due: _Groups = {}
         self._lingering: dict[IPv4Address, float] = {}  # until when
         self._probes_left: dict[str, int] = {}  # by doubtful address
         self._has_probes = asyncio.Event()
 
     async def find(self, outcome: Outcome, overlays: Sequence[Overlay], now: float) -> None:
-        """Note the connections that `outcome` concerns."""
+        """Note the connections that `outcome` concerns, and end those whose client is gone."""
         self._overlays = overlays
         self._probes_left |= dict.fromkeys(map(str, outcome.doubtful), PROBE_COUNT)
         self._lingering = {ip: end for ip, end in self._lingering.items() if end > now}
         gone = set(map(str, outcome.gone))
         marks = self._entry_marks(outcome.gone)
+        abandoned: _Groups = {}
         for connection in await self._connections() if gone else ():
-            if selector := _selector(connection, gone, marks):
+            if selector := _path_selector(connection, gone, marks):
                 self._due.setdefault(selector, []).append(connection)
+            elif selector := _client_selector(connection, gone):
+                abandoned.setdefault(selector, []).append(connection)
             if connection.established and connection.server.address in gone:
                 self._lingering[IPv4Address(connection.client.peer_address)] = now + LINGER_SECONDS
+        # Only this router knows these, so it also probes servers on other nodes. That cannot wait
+        # for the new rules, because a network's devices go with its last local task.
+        await self._probe(connection.server for connection in await self._forget(abandoned))
 
     def added_to(self, overlay: Overlay) -> Overlay:
         """Return `overlay` with the virtual IPs that clients of reset connections may send to."""
@@ -76,12 +86,9 @@ class ConnectionResets:
     async def reset(self) -> None:
         """Forget the connections that `find` has noted, and probe their ends on this node."""
         due, self._due = self._due, {}
-        for selector, connections in due.items():
-            with suppress(KernelError):  # it fails if they have expired meanwhile
-                await self._router.run("conntrack", "-D", "-p", "tcp", "--dst-nat", *selector)
-            await self._probe(
-                end for c in connections if c.established for end in (c.client, c.server)
-            )
+        await self._probe_local(
+            end for c in await self._forget(due) for end in (c.client, c.server)
+        )
         if self._probes_left:
             self._has_probes.set()
 
@@ -103,7 +110,7 @@ class ConnectionResets:
                 )
                 if connection.established and is_doubtful:
                     ends += [connection.client, connection.server]
-            await self._probe(ends)
+            await self._probe_local(ends)
             await asyncio.sleep(PROBE_INTERVAL_SECONDS)
 
     def _entry_marks(self, addresses: Iterable[IPv4Address]) -> set[int]:
@@ -118,27 +125,38 @@ class ConnectionResets:
             return []
         return listings.parse_connections(listing)
 
-    async def _probe(self, ends: Iterable[TcpEnd]) -> None:
+    async def _probe_local(self, ends: Iterable[TcpEnd]) -> None:
         local = {own.attachment.address_text for o in self._overlays for own in o.local.values()}
-        await self._router.call(partial(_send_syns, [end for end in ends if end.address in local]))
+        await self._probe(end for end in ends if end.address in local)
+
+    async def _probe(self, ends: Iterable[TcpEnd]) -> None:
+        remaining = iter(ends)
+        while batch := list(islice(remaining, _PROBES_PER_CALL)):
+            await self._router.call(partial(_send_syns, batch))
+
+    async def _forget(self, groups: _Groups) -> list[Connection]:
+        """Delete connections from conntrack, and return those that were established."""
+        for selector in groups:
+            with suppress(KernelError):  # it fails if they have expired meanwhile
+                await self._router.run("conntrack", "-D", "-p", "tcp", "--dst-nat", *selector)
+        return [c for connections in groups.values() for c in connections if c.established]
 
 
-def _selector(
+def _path_selector(
     connection: Connection, gone: Container[str], marks: Container[int]
 ) -> tuple[str, ...]:
-    """Return the options of `conntrack -D` for a connection that must end; () for any other.
+    """Select a connection whose server is gone, or its entry node, which has one of `marks`."""
+    if connection.server.address in gone:
+        return "--reply-src", connection.server.address
+    return ("--mark", str(connection.mark)) if connection.mark in marks else ()
 
-    `marks` are those of the mesh's entry nodes that are gone.
-    """
-    client, server = connection.client, connection.server
-    if server.address in gone:
-        return "--reply-src", server.address
-    if connection.mark:
-        return ("--mark", str(connection.mark)) if connection.mark in marks else ()
-    # A client of a published port may have the same address as a container.
-    if client.address in gone and IPv4Address(client.peer_address) not in UPLINKS:
-        return "--orig-src", client.address, "--orig-dst", client.peer_address
-    return ()
+
+def _client_selector(connection: Connection, gone: Container[str]) -> tuple[str, ...]:
+    """Select a connection whose client is gone. One outside may have a container's address."""
+    client = connection.client
+    if client.address not in gone or connection.mark or IPv4Address(client.peer_address) in UPLINKS:
+        return ()
+    return "--orig-src", client.address, "--orig-dst", client.peer_address
 
 
 def _sockets() -> list[TcpEnd]:

@@ -25,7 +25,7 @@ class Phase(enum.Enum):
 
     SUSPECTED = "suspected"  # the managers keep the node, or none is in reach
     UNREPORTED = "unreported"  # the managers do not tell: a Docker Engine, or too many nodes
-    LEFT_OUT = "left out"  # the node is back, so far without this address
+    LEFT_OUT = "left out"  # the node is back without this address, or the managers omit the node
     LOST = "lost"  # packets to the address are rejected
 
 
@@ -33,7 +33,7 @@ class Phase(enum.Enum):
 PHASE_SECONDS = {
     Phase.SUSPECTED: math.inf,
     Phase.UNREPORTED: 60.0,  # with the default heartbeat, managers give a node up after about 15
-    Phase.LEFT_OUT: 10.0,  # a node's records may arrive in several messages
+    Phase.LEFT_OUT: 10.0,  # a node's records may arrive in several messages, and a manager may lag
     Phase.LOST: 3 * 3600.0,  # Linux sends the first keepalive probe after two hours
 }
 
@@ -148,18 +148,21 @@ def _phases(
     addresses: dict[tuple[str, IPv4Address], set[IPv4Address]] = {}
     for absence in absent:
         addresses.setdefault((absence.network_id, absence.host), set()).add(absence.ip)
-    present = {peer.record.host for overlay in overlays for peer in overlay.remote.values()}
+    # By network, because a third node may pass on the records of only some networks.
+    present = {(o.network.id, peer.record.host) for o in overlays for peer in o.remote.values()}
     listed = {network.id: network.nodes for network in node.networks or ()}
     has_manager = not node.managers or any(str(ip) in members for ip in node.managers)
 
     def phase(network_id: str, host: IPv4Address) -> Phase:
-        if host in present:
+        if (network_id, host) in present:
             return Phase.LEFT_OUT
         if not (nodes := listed.get(network_id)):
             return Phase.UNREPORTED if has_manager else Phase.SUSPECTED
         # The managers do not know a separate data path address, but the one in the network.
         named = [n for n in nodes if n.address in addresses[network_id, host]]
         named = named or [n for n in nodes if n.host == host]
+        if not named:
+            return Phase.LEFT_OUT
         return Phase.LOST if all(n.down for n in named) else Phase.SUSPECTED
 
     return {place: phase(*place) for place in addresses}

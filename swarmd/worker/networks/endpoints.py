@@ -80,7 +80,7 @@ class Endpoints:
     async def missing_parents(self, names: Collection[str]) -> set[str]:
         """Return those of these parent devices that are gone for good. Raises `Unavailable`."""
         usable = (await self._client.status()).parents if names else None
-        return set() if usable is None else set(names) - usable
+        return set() if usable is None else set(filter(None, names)) - usable
 
     async def require(self, config: TaskConfig) -> TaskResult:
         """Add or change a task and wait until that is in force. Raises `TaskFailed`."""

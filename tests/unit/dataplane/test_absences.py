@@ -12,7 +12,7 @@ from swarmd.dataplane.plan.absences import Absence, Absences, Outcome
 from swarmd.dataplane.plan.objects import TcpEnd
 from swarmd.dataplane.protocol import AllocatedNetwork, AttachedNode, NodeAttachment, NodeConfig
 from swarmd.dataplane.records import NetworkRecords, own_records
-from tests.harness.lab.dataplane import at, overlay, task
+from tests.harness.lab.dataplane import INGRESS, at, overlay, task
 
 BACK = overlay("back", 1)
 NEAR, FAR, MANAGER, OTHER = (IPv4Address(f"192.0.2.{n}") for n in (2, 3, 4, 5))
@@ -46,7 +46,10 @@ class Observer:
             NEAR,
             NEAR,
             managers=(MANAGER,),
-            attachments=(NodeAttachment(BACK, NEAR_ROUTER),),
+            attachments=(
+                NodeAttachment(BACK, NEAR_ROUTER),
+                NodeAttachment(INGRESS, IPv4Address("10.0.0.2")),
+            ),
             networks=(AllocatedNetwork(BACK.id, nodes=nodes),),
         )
         overlays = topology.overlays(node, [task("app", at(BACK, "10.0.1.50"))], records)
@@ -69,7 +72,7 @@ class Observer:
         pytest.param(
             (*DOWN, AttachedNode(DB + 1, FAR)), True, 1, id="down behind a shared address"
         ),
-        pytest.param((AttachedNode(NEAR_ROUTER, NEAR),), True, 1, id="removed"),
+        pytest.param((AttachedNode(NEAR_ROUTER, NEAR),), True, 60, id="removed"),
         pytest.param((), True, 61, id="Docker Engine"),
         pytest.param((), False, None, id="Docker Engine out of reach"),
     ],
@@ -102,6 +105,13 @@ def test_a_node_that_returns_has_time_to_name_its_tasks() -> None:
     assert near.see(10, WITHOUT_DB) == NOTHING
     assert near.see(11, WITHOUT_DB) == Outcome({DB}, {DB})
     assert near.see(DAY, WITHOUT_DB) == NOTHING and not near.absences.current
+
+
+def test_records_of_another_network_do_not_count_as_a_return() -> None:
+    near = Observer()
+    in_ingress = NodeAttachment(INGRESS, IPv4Address("10.0.0.3"))
+    relayed = own_records(NodeConfig("far", FAR, FAR, attachments=(in_ingress,)), [], "far")
+    assert near.see(1, relayed, dropped=True) == near.see(DAY, relayed) == NOTHING
 
 
 def test_a_suspicion_outlasts_a_restart() -> None:
