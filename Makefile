@@ -104,7 +104,7 @@ test-fast: setup ## The unit tests, in about a minute; needs neither root nor Do
 .PHONY: test-example
 test-example: setup ## The commands of the production set-up, on Debian 13's engine (root; docker-registry, postgresql, traefik)
 	$(BIN)/python -m tests.harness.lab.hub
-	SWARMD_REQUIRE_ENGINE=1 scripts/debian.sh trixie pytest -q -rP tests/nightly/production_example.py
+	SWARMD_REQUIRE_ENGINE=1 ALSO=rclone scripts/debian.sh trixie pytest -q -rP tests/nightly/production_example.py
 
 SUITE ?= trixie
 # The tests of what depends on the system's Python and OpenSSL, and one swarm with each of its engines.

@@ -39,29 +39,11 @@ services:
     healthcheck: {test: pg_isready -h 127.0.0.1 -U postgres, interval: 5s, start_period: 5m}
     stop_grace_period: 1m
 
-  dump:
-    image: postgres:17
-    # One file for each day of the week. A dump that fails replaces none.
-    command:
-      - sh
-      - -ec
-      - |
-        export PGPASSWORD="$$(cat /run/secrets/postgres_password)"
-        pg_dump -h db -U postgres --clean --if-exists --file /dumps/partial shop
-        mv /dumps/partial "/dumps/$$(date +%a).sql"
-        ln -sf "$$(date +%a).sql" /dumps/latest.sql
-    secrets: [postgres_password]
-    volumes: ["dumps:/dumps"]
-    deploy:
-      mode: replicated-job
-      labels: {swarmd.schedule: "0 3 * * *"}
-
 networks:
   proxy: {external: true}
 
 volumes:
   data:
-  dumps:
 
 secrets:
   db_password: {environment: DB_PASSWORD}

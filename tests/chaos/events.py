@@ -323,7 +323,7 @@ EVENTS = {
     "rollback": Event(_roll_back),
     "edit": Event(_edit, (("web", "db"),)),
     "scale": _swarmctl("service scale --detach shop_web={}", ("1", "2", "4")),
-    "dump": _swarmctl("service run shop_dump"),
+    "migrate": _swarmctl("service run shop_migrate"),
     "drain": Event(_drain, (HOST, ("move-volumes", "leave-waiting"))),
     "move": Event(_move, (_TARGET,)),
     "start-move": Event(lambda swarm, target: _move(swarm, target, "--detach"), (_TARGET,)),

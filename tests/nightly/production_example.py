@@ -26,11 +26,13 @@ from typing import Any
 import pytest
 
 from tests.harness.lab.compose import require_compose
-from tests.harness.lab.engines import gate, require_engine
+from tests.harness.lab.engines import gate, require_engine, wait_until
 from tests.harness.lab.hub import HUB, LOGIN, SHOP, serve_registries
+from tests.harness.lab.images import import_programs
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.process import ROOT
 from tests.harness.lab.swarmds import Swarmd
+from tests.harness.lab.volumes import ctl
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(1800)]
 
@@ -68,7 +70,8 @@ class Reader:
     def __init__(self, lab: Lab, folder: Path) -> None:
         self.lab, self.folder = lab, folder
         self.sections = re.split(r"^## ", PAGE, flags=re.M)[1:]
-        self._token = ""
+        self.variables: dict[str, str] = {}
+        self._token = self._snapshot = ""
 
     def follow(self, title: str) -> str:
         """Run the commands of the next section that has any, and return their output.
@@ -79,9 +82,11 @@ class Reader:
             pass
         assert section.partition("\n")[0].endswith(title)
         return "".join(
-            self.run(machine, command.replace("TOKEN", self._token))
+            self.run(
+                machine, command.replace("TOKEN", self._token).replace("SNAPSHOT", self._snapshot)
+            )
             for where, *commands in blocks(section, "sh")
-            for machine in re.findall(r"h\d|pipeline", where)
+            for machine in re.findall(r"h\d|pipeline", where) or [self.lab.manager.name]
             for command in commands
         )
 
@@ -92,8 +97,7 @@ class Reader:
         env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
         if machine in HOSTS:
             env["SWARMD_HOST"] = f"unix://{self.lab.nodes[machine].socket}"
-        else:
-            env |= LOGIN
+        env |= LOGIN | self.variables
         script = f"touch ~/exports; . ~/exports\n{command}\nexport -p >~/exports"
         pipes = {
             "stdin": subprocess.DEVNULL,
@@ -110,6 +114,8 @@ class Reader:
         assert (shell.wait() != 0) == command.endswith("# fails"), output
         if "join-token" in command:
             self._token = output.strip()
+        if "restic snapshots" in command:
+            self._snapshot = re.findall(r"^[0-9a-f]{8}\b", output, re.M)[-1]
         return output
 
 
@@ -125,7 +131,7 @@ def prepare_machines(lab: Lab, folder: Path) -> None:
 
 @pytest.fixture
 def reader(tmp_path: Path) -> Iterator[Reader]:
-    require_engine(*PROGRAMS, "curl", "openssl")
+    require_engine(*PROGRAMS, "curl", "openssl", "rclone", "restic")
     require_compose()
     gate(None if (HUB / "storage").exists() else "`python -m tests.harness.lab.hub` has not run")
     folder = Path(shutil.copytree(ROOT / "examples/shop", tmp_path / "shop"))
@@ -138,9 +144,9 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
             lab.callback(lab.lan.host(name).kill_all, str(daemon.root))
             lab.nodes[name] = daemon
         yield Reader(lab, folder)
-        for stack in ("proxy", "shop"):  # pytest shows this if the test has failed
-            print(daemon.ctl("stack", "ps", "--no-trunc", stack, check=False).stdout)
-            print(daemon.ctl("stack", "logs", "--tail=10", stack, check=False).stdout)
+        for stack in ("proxy", "shop", "backup"):  # pytest shows this if the test has failed
+            print(ctl(lab, "stack", "ps", "--no-trunc", stack, check=False).stdout)
+            print(ctl(lab, "stack", "logs", "--tail=10", stack, check=False).stdout)
 
 
 @contextmanager
@@ -207,13 +213,18 @@ def repeat_releases(reader: Reader, revision: int) -> None:
     reader.run("h1", f"swarmctl stack rollback shop {revision}")
 
 
-def test_the_page_sets_up_a_shop_whose_releases_lose_no_request(reader: Reader) -> None:
+def set_up_shop(reader: Reader) -> None:
     lab = reader.lab
     reader.follow("The swarm")
     lab.manager.docker("swarm", "update", "--dispatcher-heartbeat", "20s")  # test machines are busy
     reader.follow("Traefik")
     reader.follow("A user for the pipeline")
     assert "Order 1\n" in reader.follow("The first release")
+
+
+def test_the_page_sets_up_a_shop_whose_releases_lose_no_request(reader: Reader) -> None:
+    lab = reader.lab
+    set_up_shop(reader)
     first, [database] = release_of(lab), lab.wait_running("shop_db")
     for name in HOSTS:  # each Traefik polls at its own time
         at_host = f"--resolve {SHOP}:443:{lab.nodes[name].ip} https://{SHOP}"
@@ -246,8 +257,46 @@ def test_the_page_sets_up_a_shop_whose_releases_lose_no_request(reader: Reader) 
     all_orders = f"Orders so far: {len(statuses) + 1}\n"
     assert all_orders in reader.run("pipeline", f"curl -fsS https://{SHOP}")
 
+
+def provide_restic(reader: Reader) -> None:
+    """Start a REST server for restic outside the swarm, and give h1 restic's image."""
+    vault, engine = reader.lab.lan.host("vault"), reader.lab.engines["h1"]
+    vault.popen(["rclone", "serve", "restic", "--addr=:8000", str(reader.folder.parent / "vault")])
+    reader.variables["RESTIC_REPOSITORY"] = f"rest:http://{vault.ip}:8000/shop"
+    reader.variables["RESTIC_PASSWORD"] = "medlar"
+    import_programs(engine, "restic", "restic", "/etc/ssl/certs/ca-certificates.crt")
+    engine.docker("tag", "restic", "restic/restic:0.18.0")
+
+
+def test_the_page_restores_the_shop_after_the_loss_of_the_databases_host(reader: Reader) -> None:
+    lab = reader.lab
+    provide_restic(reader)
+    set_up_shop(reader)
+    del reader.sections[:3]  # the releases, which the other test makes
     reader.follow("Dumps")
-    reader.run("pipeline", f"curl -fsS -X POST https://{SHOP}/orders")
+    ctl(lab, "service", "update", "-d", "--schedule=0 0 29 2 *", "backup_dump")  # not at the hour
+    assert "COPY public.orders" in reader.run("pipeline", "restic dump latest shop.sql")
+    assert "Order 2\n" in reader.run("pipeline", f"curl -fsS -X POST https://{SHOP}/orders")
+
+    node_id = lab.wait_running("shop_db")[0]["NodeID"]
+    lost = lab.get(f"/nodes/{node_id}")["Description"]["Hostname"]
+    lab.lan.host(lost).unplug()
+    lab.lan.host(lost).kill_all()
+    del lab.nodes[lost]
+    wait_until("it is down", lambda: "Down" in ctl(lab, "node", "ls", check=False).stdout, 240, 5)
+    wait_until("the database waits", lambda: lab.error_of("shop_db", "pending"), 120, 1)
+    lab.wait_running("backup_tools", timeout=240)
+    [[_, *commands]] = blocks(reader.sections[0], "sh")
+    assert len(commands) <= 4
     reader.follow("Restoring a dump")
-    assert all_orders in reader.run("pipeline", f"curl -fsS https://{SHOP}")
+    curl = f"curl -fsS --retry 7 --retry-all-errors --resolve {SHOP}:443:{lab.manager.ip}"
+    assert "Orders so far: 1\n" in reader.run("pipeline", f"{curl} https://{SHOP}")
+    assert "Order 2\n" in reader.run("pipeline", f"{curl} -X POST https://{SHOP}/orders")
     assert not blocks("".join(reader.sections), "sh"), "every command of the page has run"
+
+    def run(command: str) -> str:
+        return reader.run(lab.manager.name, f"swarmctl {command}")
+
+    run("task exec shop_db psql -U postgres -c 'DROP TABLE orders' shop")
+    run("service run backup_dump  # fails")
+    assert "COPY 1" in run("task exec backup_tools restore latest")
