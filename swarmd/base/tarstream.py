@@ -15,10 +15,15 @@ FAILURE = b"\0the export has failed: "
 EXTENDED_HEADER_BYTES_MAX = 4 << 20
 # Where the header of an old GNU sparse file, and each block of its map, say that a block follows.
 _HEADER_CONTINUES, _MAP_CONTINUES = 482, 504
+# Records that GNU tar drops silently, each with the one from which it restores the same facts.
+_COUNTERPARTS = {
+    b"SCHILY.xattr.system.posix_acl_": b"SCHILY.acl.",
+    b"LIBARCHIVE.xattr.": b"SCHILY.xattr.",
+}
 
 
 class TarError(ValueError):
-    """An archive is damaged or incomplete."""
+    """An archive is damaged, incomplete or empty, or would lose attributes."""
 
 
 class TarParser:
@@ -30,6 +35,7 @@ class TarParser:
         self.data_left = 0
         """How many bytes of the current file, with its padding, are still to come."""
         self._buffer, self._wanted, self._read = bytearray(), BLOCKSIZE, self._read_header
+        self._has_members = False
         self._size: int | None = None  # of the next data, if an earlier block has stated it
 
     def feed(self, piece: bytes) -> None:
@@ -51,12 +57,16 @@ class TarParser:
         """Raise `TarError` unless the whole archive was read."""
         if not self.is_complete:
             raise TarError("the archive is incomplete: it lacks the blocks that end it")
+        if not self._has_members:  # The archive of an empty directory has that directory.
+            raise TarError("the archive has only zeros: check the command that has made it")
 
     def _take_buffer(self) -> None:
         block, read = bytes(self._buffer), self._read
         self._buffer, self._wanted, self._read = bytearray(), BLOCKSIZE, self._read_header
         try:
             read(block)
+        except TarError:
+            raise
         except (tarfile.HeaderError, ValueError) as error:
             raise TarError(
                 f"the data is damaged, or is not an uncompressed tar archive ({error!s:.100})"
@@ -67,6 +77,7 @@ class TarParser:
             self._read = self._read_end
             return
         member = TarInfo.frombuf(block, "utf-8", "surrogateescape")
+        self._has_members = True
         if member.type == tarfile.XHDTYPE:
             if not 0 < member.size <= EXTENDED_HEADER_BYTES_MAX:
                 raise ValueError(f"an extended header has {member.size} bytes")
@@ -77,7 +88,7 @@ class TarParser:
             self._skip_data(0 if member.isdir() or member.islnk() else member.size)
 
     def _read_extended(self, block: bytes) -> None:
-        start, self.data_left = 0, -len(block) % BLOCKSIZE
+        start, keys, self.data_left = 0, [], -len(block) % BLOCKSIZE
         while start < len(block):  # Records are "LENGTH KEY=VALUE\n".
             space = block.index(b" ", start)
             start += int(block[start:space])
@@ -86,6 +97,15 @@ class TarParser:
             key, _, value = block[space + 1 : start].partition(b"=")
             if key == b"size":
                 self._size = int(value)
+            keys.append(key)
+        for dropped, kept in _COUNTERPARTS.items():
+            if any(k.startswith(dropped) for k in keys) and not any(
+                k.startswith(kept) for k in keys
+            ):
+                raise TarError(
+                    "the archive has ACLs or attributes in a form that would be lost. Extract it "
+                    "with the program that has made it, and pack it with `tar --acls --xattrs`"
+                )
 
     def _read_map(self, block: bytes) -> None:
         if block[_MAP_CONTINUES]:

@@ -269,3 +269,14 @@ async def test_replacement_that_stops_leaves_the_old_or_the_new(node: Node, rena
     await node.volumes.refuse_unfinished(api.ContainerSpec(mounts=mounts))
     assert os.listdir(files) == ["new" if renames == 2 else "old"]
     assert list(files.parent.glob("_*")) == [files]
+
+
+async def test_old_files_are_usable_if_the_new_ones_cannot_be_removed(node: Node) -> None:
+    files = await node.create("data")
+    await node.ask("IMPORT", "data", queue_of(NEW), replaces=True)
+    shell("rmdir pipes; touch pipes", node.folder)  # No helper can start.
+    mounts = [{"type": "VOLUME", "source": node.name("data")}]
+    await node.volumes.refuse_unfinished(api.ContainerSpec(mounts=mounts))
+    with pytest.raises(TaskFailed, match="was lost"):
+        await node.ask("KEEP", "data", replaces=True)
+    assert os.listdir(files) == ["old"]

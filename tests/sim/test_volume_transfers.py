@@ -153,12 +153,15 @@ def test_import_binds_a_whole_volume_or_leaves_nothing(fault: str) -> None:
     play(script)
 
 
-def test_move_outlasts_a_checksum_that_takes_long() -> None:
+def test_move_outlasts_a_long_checksum_but_not_a_node_that_hangs() -> None:
     async def script(world: TransferSwarm) -> None:
         await world.reaches(id := await world.move("n1"), Phase.COPYING)
         world.disks["n1"].hangs = True
         await asyncio.sleep(2 * IDLE_TIMEOUT_SECONDS)
         assert (await world.reaches(id, Phase.COPYING)).interruptions == 0
+        assert "60 minutes" in (await world.reaches(id, Phase.DISCARDING)).error
+        await asyncio.sleep(10)
+        assert world.running() == ["n0", "n0"]
 
     play(script)
 

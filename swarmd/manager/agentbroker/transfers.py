@@ -49,6 +49,8 @@ RECONNECT_TIMEOUT_SECONDS = 10.0
 PROGRESS_SECONDS = 2.0
 # When one rsync has failed, the other gets this time to end, since either may know the reason.
 SECOND_ERROR_SECONDS = 10.0
+# The last pass of a move may take this long, and as much longer as its bytes take at this rate.
+STOPPED_SECONDS_MAX, BYTES_PER_SECOND_MIN = 3600.0, 5_000_000
 # A target must have this much more free space than the size of the files.
 SPARE_SHARE, SPARE_BYTES = 0.05, 16 << 20
 # Each operation uses two of the 250 streams that a worker's connection may have.
@@ -362,15 +364,17 @@ class _Run:
                         self._done_bytes += len(data)
             except FailedPrecondition as error:
                 errors.append(error.message)
-                if patience.when() is None:
+                if len(errors) == 1 and not patience.expired():
                     patience.reschedule(asyncio.get_running_loop().time() + SECOND_ERROR_SECONDS)
             await receiver.send(b"")
 
+        limit = STOPPED_SECONDS_MAX + self._transfer.total_bytes / BYTES_PER_SECOND_MIN
         with suppress(TimeoutError):
-            async with asyncio.timeout(None) as patience:
+            async with asyncio.timeout(limit if source.request.is_final else None) as patience:
                 await alongside([relay(source, target), relay(target, source)])
-        if errors:
-            raise FailedPrecondition("; ".join(errors))
+        if errors or patience.expired():
+            late = f"copying the changes has taken more than {limit / 60:.0f} minutes"
+            raise FailedPrecondition("; ".join(errors) or late)
 
     async def _import(self, volume: str, node_id: str, upload: _Upload) -> None:
         async def send() -> None:

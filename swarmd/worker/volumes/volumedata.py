@@ -70,6 +70,7 @@ class VolumeData:
         self._records = records
         self._marks = marks
         self._replacements = marks.with_name("replaced-volumes")
+        self._swaps = marks.with_name("swapped-volumes")  # whose `_data` may be missing
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._arrivals: dict[str, _Arrival] = {}  # by the names of marked volumes
         self._measuring = asyncio.Lock()
@@ -106,7 +107,10 @@ class VolumeData:
             raise TaskFailed(f"swarmd cannot write to its own directories: {error}") from error
 
     async def refuse_unfinished(self, spec: api.ContainerSpec) -> None:
-        """Raise `TaskFailed` if a task would mount an unfinished volume. Raises `HTTPError`."""
+        """Raise `TaskFailed` if a task would mount an unfinished volume. Raises `HTTPError`.
+
+        A replacement of the volume's files is given up first.
+        """
         for name in (m.source for m in spec.mounts if m.type == api.Mount.Type.VOLUME):
             if self._is_unfinished(name):
                 raise TaskFailed(
@@ -116,7 +120,14 @@ class VolumeData:
             if self._is_being_replaced(name):  # No leader that still imports would send a task.
                 async with self._lock(name):
                     await self._helpers.remove_leftovers()
-                    await self._settle(name)
+                    with suppress(HTTPError, TaskFailed, OSError):  # The disk may be full.
+                        await self._settle(name)
+                if (self._swaps / name).exists():
+                    raise TaskFailed(
+                        f"an import into volume {name} was interrupted, and cannot be ended. Free "
+                        "some disk space. If the engine's directory of the volume has `_replaced`, "
+                        "those are the old files"
+                    )
 
     async def remove_leftovers(self) -> None:
         """Remove the unfinished files of abandoned transfers. Raises `HTTPError`."""
@@ -126,7 +137,7 @@ class VolumeData:
             if not (arrival and now < arrival.expires_at) and not self._lock(mark.name).locked():
                 async with self._lock(mark.name):
                     await self._helpers.remove_leftovers()
-                    with suppress(TaskFailed, OSError):  # It then stays marked.
+                    with suppress(HTTPError, TaskFailed, OSError):  # It then stays marked.
                         await self._discard(mark.name)
 
     def _lock(self, name: str) -> asyncio.Lock:
@@ -228,7 +239,7 @@ class VolumeData:
                 await publish(api.VolumeOutput(data=bytes(buffer[:count])))
                 del buffer[:count]
 
-        script = scripts.export(is_in_use=bool(writers) or _has_options(found))
+        script = scripts.export(is_in_use=bool(writers))
         await self._helpers.run(script, name, None, forward)
         await forward(b"", held=0)
 
@@ -345,7 +356,7 @@ class VolumeData:
             raise TaskFailed(f"the new copy of volume {name} was lost, as by a restart")
         if replaces:
             await self._refuse_users(name)
-            del self._arrivals[name]
+            await self._set_mark(self._swaps / name, is_set=True)
             await self._helpers.run(scripts.SWAP, _directory_of(found))
             await self._records.complete(operation)
             await self._settle(name)
@@ -359,6 +370,7 @@ class VolumeData:
             self._arrivals.pop(name, None)
             if (found := await self._find(name)) is not None and not _has_options(found):
                 await self._helpers.run(scripts.SETTLE, _directory_of(found))
+            await self._set_mark(self._swaps / name, is_set=False)
             await self._set_mark(self._replacements / name, is_set=False)
 
     async def _discard(self, name: str) -> None:

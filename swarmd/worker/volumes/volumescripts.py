@@ -44,7 +44,7 @@ class Script(Struct, frozen=True):
     @property
     def writes(self) -> bool:
         """True if the script needs a writable mount."""
-        return self.capabilities == _WRITER
+        return "CHOWN" in self.capabilities
 
 
 class Report:

@@ -6,7 +6,7 @@ import random
 import subprocess
 from contextlib import suppress
 from pathlib import Path
-from tarfile import DIRTYPE, REGTYPE, SYMTYPE
+from tarfile import DIRTYPE, REGTYPE, SYMTYPE, TarInfo
 
 import pytest
 
@@ -49,3 +49,24 @@ def test_damaged_archive_raises_nothing_else() -> None:
         data[choices.randrange(6000)] = choices.choice(b"\0\xff 0129-=\n./")
         with suppress(TarError):
             parse(bytes(data))
+
+
+def test_output_of_a_tar_that_has_found_nothing_is_refused() -> None:
+    with pytest.raises(TarError, match="only zeros"):
+        parse(bytes(10240))
+
+
+@pytest.mark.parametrize(
+    ("dropped", "kept"),
+    [
+        ("SCHILY.xattr.system.posix_acl_access", "SCHILY.acl.access"),
+        ("LIBARCHIVE.xattr.user.id", "SCHILY.xattr.user.id"),
+    ],
+)
+def test_attribute_that_tar_would_drop_is_refused(dropped: str, kept: str) -> None:
+    member = TarInfo("file")
+    member.pax_headers = {dropped: "x", kept: "x"}
+    parse(member.tobuf() + bytes(1024))
+    member.pax_headers = {dropped: "x"}
+    with pytest.raises(TarError, match="would be lost"):
+        parse(member.tobuf() + bytes(1024))

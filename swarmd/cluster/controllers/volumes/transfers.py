@@ -286,6 +286,8 @@ def _after(transfer: Transfer, event: TransferEvent) -> Transfer:
         event = TransferEvent.FAILED
     phase = TRANSITIONS[transfer.phase][event]
     error = transfer.error[:ERROR_LENGTH_MAX] if phase in (Phase.DISCARDING, Phase.FAILED) else ""
+    if error and transfer.replaces and transfer.phase is Phase.BINDING:
+        error += ". The volume has either all old files or all new ones: repeat the import"
     return replace(transfer, phase=phase, interruptions=count, done_bytes=0, error=error)
 
 
