@@ -98,6 +98,7 @@ class Reader:
         if machine in HOSTS:
             env["SWARMD_HOST"] = f"unix://{self.lab.nodes[machine].socket}"
         env |= LOGIN | self.variables
+        env["CURL_CA_BUNDLE"] = str(self.folder / "cert.pem")  # The lab trusts no CA by default.
         script = f"touch ~/exports; . ~/exports\n{command}\nexport -p >~/exports"
         pipes = {
             "stdin": subprocess.DEVNULL,
