@@ -133,9 +133,12 @@ def _binding(requirement: Requirement) -> Filter:
 
 
 def _ready(task: api.Task) -> Filter:
+    # Unlike in SwarmKit, a standalone container gets its address on a paused or drained node too.
+    is_attachment = task.spec.HasField("attachment")
+
     def accepts(info: NodeInfo) -> bool:
-        ready = info.node.status.state == api.NodeStatus.State.READY
-        return ready and info.node.spec.availability == api.NodeSpec.Availability.ACTIVE
+        is_active = info.node.spec.availability == api.NodeSpec.Availability.ACTIVE
+        return info.node.status.state == api.NodeStatus.State.READY and (is_active or is_attachment)
 
     text = "not available for new tasks"
     return Filter("ready", accepts, text, f"1 node {text}", f"{{}} nodes {text}")

@@ -19,6 +19,7 @@ from swarmd.manager.interfaces import StoreWriter
 from swarmd.transport.rpc.peer import Peer
 
 INVALID_ARGUMENT = "invalid argument"
+SHORT_ID_LENGTH = 12  # as `network ls` shows an id
 
 # Maximum bytes of one request to attach: a container id, a network's name and some addresses,
 # all of which are stored. A larger one is refused.
@@ -29,11 +30,14 @@ ATTACHMENTS_PER_NODE_MAX = 1000
 
 
 def find_network(view: View, target: str) -> api.Network:
-    """Return the attachable network whose id, or else whose name, is `target`.
+    """Return the attachable network whose id, or else name, or else short id is `target`.
 
     Raises NotFound or PermissionDenied with SwarmKit's texts.
     """
     network = view.get(api.Network, target) or view.named(api.Network, target)
+    if network is None and len(target) >= SHORT_ID_LENGTH:
+        matches = [found for found in view.all(api.Network) if found.id.startswith(target)]
+        network = matches[0] if len(matches) == 1 else None
     if network is None:
         raise NotFound(f"network {target} not found")
     if not network.spec.attachable:

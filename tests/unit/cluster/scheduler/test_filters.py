@@ -1,4 +1,4 @@
-"""The scheduler's check of engine plugins."""
+"""The scheduler's checks of engine plugins and of availability."""
 
 from __future__ import annotations
 
@@ -46,3 +46,14 @@ def test_a_node_with_thousands_of_plugins_costs_no_more_per_task() -> None:
     for _ in range(3000):
         assert first_failing_filter(filters, info) is None
     assert time.process_time() - begun < 0.5  # takes 3 s if all plugins are checked
+
+
+@pytest.mark.parametrize("availability", ["PAUSE", "DRAIN"])
+@pytest.mark.parametrize(("runtime", "fits"), [("attachment", True), ("container", False)])
+def test_an_inactive_node_takes_only_attachments(
+    availability: str, runtime: str, fits: bool
+) -> None:
+    info = a_node()
+    info.node.spec.MergeFrom(api.NodeSpec(availability=availability))
+    filters = filters_for(api.Task(spec={runtime: {}}), Volumes(Store().view()))
+    assert (first_failing_filter(filters, info) is None) == fits
