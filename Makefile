@@ -77,6 +77,7 @@ cluster-down: ## End the daemons of `make cluster`; CLEAN=1 also forgets their s
 check: setup docs ## Format, lint, types, import contracts, wire facts, generated code fresh, tidy, links
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	shellcheck $$(find swarmd -name '*.sh')
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	$(BIN)/python tests/wire/facts/check_wire.py proto --strict

@@ -27,8 +27,8 @@ from swarmd.worker.agent.describe import host_description
 from swarmd.worker.engine.ownership import Records
 from swarmd.worker.executor import EngineConnector, EngineExecutor, MemoryFiles
 from swarmd.worker.networks.endpoints import Endpoints
+from swarmd.worker.networks.inspection import endpoints_of
 from swarmd.worker.networks.netservice import ServiceProcess
-from swarmd.worker.networks.standalone import copies_of
 from swarmd.worker.networks.tasknetworks import TaskNetworks
 
 log = logging.getLogger(__name__)
@@ -73,7 +73,7 @@ async def _clean_engine(config: DaemonConfig) -> None:
     task_ids = list(Records(records).all())
     if engine.find() is None and not task_ids:
         return
-    networks = TaskNetworks(engine, Endpoints.without_service())
+    networks = TaskNetworks(engine, Endpoints.without_service(), config.state_dir)
     files = MemoryFiles([run_dir / "tasks"], run_dir / "secrets")
     host = partial(host_description, config.hostname)
     executor = EngineExecutor(engine, host, files, records, SystemClock(), networks=networks)
@@ -82,7 +82,7 @@ async def _clean_engine(config: DaemonConfig) -> None:
     for control_socket in run_dir.glob("api*/keeper"):
         control_socket.unlink()  # ends the process that keeps the Docker socket of tasks open
     for container in await engine.calls().get("/containers/json", all=True) or []:
-        if copies_of(container):
+        if any(endpoint.network_id for endpoint in endpoints_of(container)):
             name = container["Names"][0].lstrip("/")
             log.warning("the container %s loses its swarm networks: create it again", name)
     await networks.leave()

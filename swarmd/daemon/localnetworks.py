@@ -24,8 +24,19 @@ class NodeLocalNetworks:
         """Return the overlay networks that this node is in, with its own address in each."""
         return self._network.node.attachments if self._network.uses_service else ()
 
-    def facts(self, key: str) -> OverlayFacts | None:
-        """Return the facts of the task or attached container `key`; None without an overlay."""
+    def requested(self, container_id: str) -> Json:
+        """Return the fields of a standalone container's HostConfig that swarmd has replaced."""
+        record = self.attacher.records.of(container_id)
+        dns = {"Dns": list(record.dns_servers) or None} if record.gateway else {}
+        return {**dns, "PortBindings": record.port_bindings} if record.port_bindings else dns
+
+    def is_own_mount(self, mount: Json) -> bool:
+        """True for the mount by which swarmd gives a task its resolv.conf."""
+        return self._network.tasks.dns.files.owns(mount.get("Source") or "")
+
+    def facts(self, container_id: str, task_id: str) -> OverlayFacts | None:
+        """Return the facts of a container, or of its task; None without an overlay network."""
+        key = task_id or self.attacher.records.of(container_id).key
         config = self._network.endpoints.wanted.get(key)
         if config is None:
             return None

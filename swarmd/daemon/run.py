@@ -162,7 +162,9 @@ def build(
     engine, own_id = DockerEngine(find, config.allow_privileges), daemon_id(config.state_dir)
     obstacle = partial(network_obstacle, config, engine)
     process, client = ServiceProcess(config.run_dir), EngineConnector(find)
-    network = NodeNetwork(process, client, obstacle, config.gossip_listen, on_leave=sockets.release)
+    network = NodeNetwork(
+        process, client, config.state_dir, obstacle, config.gossip_listen, on_leave=sockets.release
+    )
     payload_dirs = [config.run_dir / "tasks"]
     if os.geteuid() != 0 and (private := os.environ.get("XDG_RUNTIME_DIR")):
         payload_dirs.append(Path(private, f"swarmd-{own_id}"))

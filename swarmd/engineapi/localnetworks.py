@@ -1,16 +1,14 @@
 """The swarm's networks on this node, shown as a Docker Engine node shows them.
 
 The engine knows them only under other names and ids (`model.networks.engine_name`). The
-functions here restore the swarm's names and ids in its responses; `LocalNetworks` is what the
-routes need from the node.
+functions here restore the swarm's names and ids in its responses. Filters come after that, so
+that they accept whatever a response shows. `LocalNetworks` is what the routes need from the node.
 """
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
 from ipaddress import IPv4Interface
 from typing import Protocol
 
@@ -19,6 +17,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.cluster.model.networks import (
     ATTACHMENT_LABEL,
+    OVERLAY_PREFIX,
     REQUESTED_LABEL,
     is_ingress,
     original_of,
@@ -37,23 +36,21 @@ class Attacher(Protocol):
         """True while this node is in a swarm."""
         ...
 
-    def creating(self, body: Json) -> AbstractAsyncContextManager[Json | None]:
-        """Yield the request with which the block creates a container; None if `body` will do."""
+    async def create(
+        self, body: Json, name: str, send: Callable[[Json], Awaitable[Json]]
+    ) -> Json | None:
+        """Create a container through `send`, and return the response. None if `body` will do."""
         ...
 
-    def creation_warnings(self, request: Json, name: str) -> list[str]:
-        """Return the warnings for a container that a `request` of `creating` has created."""
-        ...
-
-    async def start(self, container: str, start: Callable[[], Awaitable[object]]) -> bool:
+    async def start(self, name: str, start: Callable[[], Awaitable[object]]) -> bool:
         """Call `start` once a container has its addresses. False if it is in no swarm network."""
         ...
 
-    async def connect(self, network: str, container: str, settings: Json) -> bool:
+    async def connect(self, network: str, name: str, endpoint_config: Json) -> bool:
         """Connect a container to a network. False if the engine can do that alone."""
         ...
 
-    async def disconnect(self, network: str, container: str) -> bool:
+    async def disconnect(self, network: str, name: str) -> bool:
         """Disconnect a container from a network. False if it is in no such network of the swarm."""
         ...
 
@@ -101,8 +98,16 @@ class LocalNetworks(Protocol):
         """Return the overlay networks that this node is in, with its own address in each."""
         ...
 
-    def facts(self, key: str) -> OverlayFacts | None:
-        """Return the facts of the task or attached container `key`; None without an overlay."""
+    def requested(self, container_id: str) -> Json:
+        """Return the fields of a standalone container's HostConfig that swarmd has replaced."""
+        ...
+
+    def is_own_mount(self, mount: Json) -> bool:
+        """True for the mount by which swarmd gives a task its resolv.conf."""
+        ...
+
+    def facts(self, container_id: str, task_id: str) -> OverlayFacts | None:
+        """Return the facts of a container, or of its task; None without an overlay network."""
         ...
 
     async def report_subnets(self) -> None:
@@ -114,36 +119,77 @@ class LocalNetworks(Protocol):
         ...
 
 
-def show_container(container: Json, networks: LocalNetworks) -> None:
-    """Rewrite the engine's JSON of a container to match what Docker Engine's swarm mode shows."""
-    listed = "Names" in container
-    labels = (container if listed else container["Config"]).get("Labels") or {}
-    key = labels.pop(ATTACHMENT_LABEL, "") or labels.get(TASK_LABEL) or container["Id"]
+def show_container(
+    container: Json, networks: LocalNetworks, is_task: Callable[[Json], bool]
+) -> None:
+    """Rewrite the engine's JSON of a container to match what Docker Engine's swarm mode shows.
+
+    `container` is an inspection, or an entry of GET /containers/json as `is_task` takes it.
+    """
+    id, is_listed = container["Id"], "Names" in container
+    labels = (container if is_listed else container["Config"]).get("Labels") or {}
+    entry = container if is_listed else {"Id": id, "Names": [container["Name"]], "Labels": labels}
+    facts = networks.facts(id, labels.get(TASK_LABEL, "") if is_task(entry) else "")
     host, settings = container.get("HostConfig") or {}, container.get("NetworkSettings") or {}
-    with suppress(KeyError, ValueError, TypeError):
-        requested = json.loads(labels.pop(REQUESTED_LABEL))
-        host |= {} if listed else {name: requested[name] for name in ("Dns", "PortBindings")}
+    _hide_labels(labels)
+    for part in (container, host):
+        if part.get("Mounts"):
+            part["Mounts"] = [mount for mount in part["Mounts"] if not networks.is_own_mount(mount)]
     if original := original_of(host.get("NetworkMode") or ""):
         host["NetworkMode"] = original[0]
-    overlays = {attachment.network.id for attachment in networks.attachments()}
-    shown = {}
-    for name, endpoint in (settings.get("Networks") or {}).items():
-        original = original_of(name)
-        if original and endpoint:
-            endpoint["NetworkID"] = original[1]
-            endpoint |= {"Gateway": ""} if original[1] in overlays else {}
-        shown[original[0] if original else name] = endpoint
-    if facts := networks.facts(key):
-        if facts.ingress is not None:
-            shown[facts.ingress.name] = _ingress_endpoint(facts.ingress, container["Id"])
-        if listed:
-            container["Ports"] = _listed_ports(container.get("Ports") or [], facts)
-        else:
-            host["Dns"] = list(facts.dns_servers) or None
-            exposed = dict.fromkeys(container["Config"].get("ExposedPorts") or ())
-            settings["Ports"] = exposed | (settings.get("Ports") or {}) | _bindings(facts.ports)
-    if shown:
-        settings["Networks"] = dict(sorted(shown.items()))
+    endpoints = dict(map(_shown_endpoint, (settings.get("Networks") or {}).items()))
+    if facts and facts.ingress:
+        endpoints[facts.ingress.name] = _ingress_endpoint(facts.ingress, id)
+    if endpoints:
+        settings["Networks"] = dict(sorted(endpoints.items()))
+    if not is_listed:
+        host |= networks.requested(id)
+    if facts and is_listed:
+        container["Ports"] = _listed_ports(container.get("Ports") or [], facts)
+    elif facts:
+        host["Dns"] = list(facts.dns_servers) or None
+        exposed = dict.fromkeys(container["Config"].get("ExposedPorts") or ())
+        settings["Ports"] = exposed | (settings.get("Ports") or {}) | _bindings(facts.ports)
+
+
+def show_event(event: Json) -> None:
+    """Rewrite an event of the engine in the same way."""
+    actor = event.get("Actor") or {}
+    attributes = actor.get("Attributes") or {}
+    _hide_labels(attributes)
+    name = attributes.get("name") or ""
+    if event.get("Type") == "network" and (original := original_of(name)):
+        attributes["name"], actor["ID"] = original
+        if name.startswith(OVERLAY_PREFIX):
+            attributes["type"] = "overlay"
+
+
+def is_in_network(container: Json, terms: Sequence[str], local: Iterable[Json]) -> bool:
+    """True if a container, after `show_container`, is in a network with such a name or id prefix.
+
+    `local` lists the engine's networks, because not every endpoint has the id of its network.
+    """
+    ids = {network["Name"]: network["Id"] for network in local}
+    endpoints = (container.get("NetworkSettings") or {}).get("Networks") or {}
+    return any(
+        term == name or (id and id != name and id.startswith(term))
+        for name, endpoint in endpoints.items()
+        for id in ((endpoint or {}).get("NetworkID"), ids.get(name))
+        for term in terms
+    )
+
+
+def _hide_labels(labels: Json) -> None:
+    for name in (ATTACHMENT_LABEL, REQUESTED_LABEL):
+        labels.pop(name, None)
+
+
+def _shown_endpoint(item: tuple[str, Json]) -> tuple[str, Json]:
+    name, endpoint = item
+    if not (original := original_of(name)):
+        return item
+    gateway = {"Gateway": ""} if name.startswith(OVERLAY_PREFIX) else {}
+    return original[0], endpoint and endpoint | {"NetworkID": original[1]} | gateway
 
 
 def _ingress_endpoint(ingress: IngressEndpoint, container_id: str) -> Json:
@@ -192,21 +238,24 @@ def as_original(local: Json) -> Json:
     return local | {"Name": original[0], "Id": original[1], "Scope": "swarm"} if original else local
 
 
-def balancer_endpoint(attachment: api.NetworkAttachment) -> dict[str, Json]:
-    """Return the entry of a network's `Containers` that stands for the node's own address.
+def balancer_names(network: api.Network) -> tuple[str, str]:
+    """Return the key and the name of a network's `balancer_endpoint`, which are Docker's."""
+    name = network.spec.annotations.name
+    return "ingress-sbox" if is_ingress(network) else f"lb-{name}", f"{name}-endpoint"
 
-    Its key is "ingress-sbox" in the ingress network and "lb-NETWORK" in others, as in Docker.
-    """
-    name = attachment.network.spec.annotations.name
+
+def balancer_endpoint(attachment: api.NetworkAttachment) -> dict[str, Json]:
+    """Return the entry of a network's `Containers` that stands for the node's own address."""
+    key, name = balancer_names(attachment.network)
     address = next((cidr for cidr in attachment.addresses if "." in cidr), "0.0.0.0/0")
     entry = {
-        "Name": f"{name}-endpoint",
+        "Name": name,
         "EndpointID": "",
         "MacAddress": "02:42:" + IPv4Interface(address).packed.hex(":"),
         "IPv4Address": address,
         "IPv6Address": "",
     }
-    return {"ingress-sbox" if is_ingress(attachment.network) else f"lb-{name}": entry}
+    return {key: entry}
 
 
 def container_entries(containers: Iterable[Json], network_id: str) -> dict[str, Json]:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarmd import api
@@ -70,6 +71,7 @@ class NodeNetwork:
         self,
         process: ServiceProcess,
         engine: EngineConnector,
+        state_dir: Path,
         obstacle: Callable[[], str],
         listen: str = "auto",
         *,
@@ -85,7 +87,7 @@ class NodeNetwork:
         self._on_leave = on_leave
         self.client = process.client
         self.endpoints = Endpoints(self.client, self.why_unusable)
-        self.tasks = TaskNetworks(engine, self.endpoints)
+        self.tasks = TaskNetworks(engine, self.endpoints, state_dir)
         self._subnets = LocalSubnets(engine)
         self._engine = EngineOptionsReader(engine)
         self._store: Store | None = None  # of this node's manager

@@ -114,6 +114,35 @@ def test_short_names_resolve_at_once_with_the_option_ndots(lab: Lab, ndots: int)
     docker("rm", "-f", "dots")
 
 
+def test_a_task_asks_the_resolver_directly_unless_it_is_in_a_bridge(lab: Lab) -> None:
+    docker = lab.manager.docker
+    lab.service("direct", "--network=a", "--mount=dst=/data", script=f"echo row >/data/db; {WEB}")
+    lab.wait_running("direct")
+    task = lab.container("m", "direct")
+
+    def asks_gateway() -> bool:
+        return "nameserver 10.0." in inside(lab, task, "cat /etc/resolv.conf")
+
+    assert asks_gateway()
+    assert "Address: 10.0." in inside(lab, task, "nslookup -type=a web. 127.0.0.11")
+    docker("network", "connect", "own", task)
+    wait_reaches(lab, task, "neighbour", "neighbour")
+    wait_reaches(lab, task, "web", "web-task")
+    docker("network", "disconnect", "own", task)
+    wait_until("it asks the gateway again", asks_gateway)
+    docker("network", "create", "--driver=overlay", "--attachable", "added")
+    docker("network", "connect", "--alias=itself", "added", task)
+    wait_reaches(lab, task, "itself.added", task)
+    wait_reaches(lab, task, "web", "web-task")
+
+    # Neither scripts nor a backup's container get the file.
+    assert docker("inspect", "--format={{len .Mounts}}", task).stdout == "1\n"
+    script = "cat /data/db; nslookup -type=a backups.test."
+    backup = docker("run", "--rm", f"--volumes-from={task}:ro", "busybox", "sh", "-c", script)
+    assert backup.stdout.startswith("row") and OUTSIDE in backup.stdout
+    docker("service", "rm", "direct")
+
+
 def test_a_task_that_loses_its_network_fails(lab: Lab) -> None:
     lab.service("cut", "--network=a", "--restart-condition=none")
     lab.wait_running("cut")

@@ -73,3 +73,12 @@ def test_a_task_with_a_bridge_network_has_the_names_of_its_overlay(lab: Lab) -> 
     lab.service("both", "--network=shared", "--network=a")
     lab.wait_running("both")
     wait_reaches(lab, lab.container("m", "both"), "web", "web-task")
+
+
+def test_a_task_that_is_connected_to_a_bridge_has_all_names(lab: Lab) -> None:
+    lab.service("later", "--network=a")
+    lab.wait_running("later")
+    task = lab.container("m", "later")
+    lab.manager.docker("network", "connect", "own", task)
+    wait_reaches(lab, task, "neighbour", "neighbour")
+    wait_reaches(lab, task, "web", "web-task")

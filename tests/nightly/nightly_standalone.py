@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import socket
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -175,8 +178,9 @@ def test_a_container_of_a_committed_image_is_not_taken_for_the_original(lab: Lab
     assert docker("port", "clone").stdout == ""
     docker("network", "connect", "back", "clone")
     lab.engines["m"].docker("create", "--name=direct", image)
-    refused = docker("network", "connect", "back", "direct", check=False)
-    assert "of another container" in refused.stderr
+    docker("network", "connect", "back", "direct")
+    docker("start", "direct")
+    assert docker("port", "direct").stdout == ""
     assert docker("exec", "clone", "wget", "-qO-", "original").stdout
     wait_for_port(lab, 8006)
 
@@ -245,3 +249,98 @@ def test_a_task_fails_when_it_is_disconnected_from_a_network_of_its_engine(lab: 
     docker("network", "disconnect", "per-node", lab.container("m", "cut"))
     error = wait_until("it fails", lambda: lab.error_of("cut", "failed"), 120)
     assert "is not connected to the network per-node" in error
+
+
+def test_a_container_without_a_record_is_adopted(lab: Lab) -> None:
+    """Version 0.2.0 leaves its containers so. Labels of an image or a task do not count."""
+    docker, records = lab.manager.docker, lab.manager.root / "state/attachments"
+    docker("run", "-d", "--name=elder", "--network=back", "--publish=8013:80", *SERVER)
+    docker("commit", "elder", "shop/elder:1")
+    docker("run", "-d", "--name=heir", "--stop-timeout=0", "shop/elder:1")
+    docker("network", "connect", "back", "heir")
+    label = "--container-label=swarmd.attachment"
+    forged = (f"{label}={'k' * 25}", f"{label}.requested={'[' * 100_000}")
+    lab.service("forger", "--network=back", *forged, on="m")
+    lab.wait_running("forger")
+    before = {path.name: path.read_text() for path in records.iterdir()}
+    [key] = (key for key, text in before.items() if '"8013"' in text)
+    lab.manager.kill()
+    shutil.rmtree(records)
+    lab.manager.start()
+    wait_until("it has its port", lambda: ":8013" in docker("port", "elder").stdout)
+    docker("restart", "elder", "heir")
+    wait_for_port(lab, 8013)
+    assert (records / key).read_text() == before[key]
+    assert {path.name for path in records.iterdir()} <= before.keys()
+    assert docker("port", "heir").stdout == "" and "forger" in docker("ps", "--all").stdout
+    docker("service", "rm", "forger")
+    docker("rm", "--force", "elder", "heir")
+    wait_until("its record is gone", lambda: not (records / key).exists())
+
+
+def test_a_container_in_a_restart_loop_is_connected(lab: Lab) -> None:
+    docker = lab.manager.docker
+
+    def endpoints() -> str:
+        engine = lab.engines["m"].docker
+        ids = engine("network", "ls", "-q").stdout.split()
+        return engine("network", "inspect", *ids, check=False).stdout
+
+    for _ in range(5):  # The request meets the loop at another point each time.
+        docker("run", "-d", "--name=looping", "--restart=always", "busybox", "false")
+        docker("network", "connect", "back", "looping")
+        docker("rm", "--force", "looping")
+        wait_until("its endpoint is gone", lambda: "looping" not in endpoints())
+
+
+@pytest.mark.parametrize("host", ["m", "w"])
+@pytest.mark.parametrize("driver", ["overlay", "bridge"])
+def test_each_name_in_a_response_is_accepted(lab: Lab, host: str, driver: str) -> None:
+    docker, name, since = lab.nodes[host].docker, f"shown-{driver}-{host}", time.time()
+    create = ("network", "create", f"--driver={driver}", "--scope=swarm", "--attachable", name)
+    id = lab.manager.docker(*create).stdout.strip()
+    container = docker("run", "-d", f"--network={id[:12]}", *SERVER).stdout.strip()
+    for term in (f"name=^{name}$", f"id={id[:12]}", f"driver={driver}", "scope=swarm"):
+        assert id[:12] in docker("network", "ls", "-q", f"--filter={term}").stdout, term
+    events = ("events", f"--since={since}", f"--until={time.time()}", "--filter=event=connect")
+    for term in (name, id, id[:12]):
+        by_network = f"--filter=network={term}"
+        assert docker("ps", "-q", by_network).stdout.split() == [container[:12]]
+        actor = json.loads(docker(*events, by_network, "--format={{json .Actor}}").stdout)
+        attributes = {"container": container, "name": name, "type": driver}
+        assert actor == {"ID": id, "Attributes": attributes}
+    stranger = docker("create", *SERVER).stdout.strip()
+    for other, error in ((stranger, "is not connected to"), ("nobody", "No such container")):
+        assert error in docker("network", "disconnect", name, other, check=False).stderr
+    [network] = json.loads(docker("network", "inspect", name).stdout)
+    # Ansible does this before it removes a network. A worker forgets it with the last container.
+    entries = list(network["Containers"].values())
+    for entry in entries if host == "m" else reversed(entries):
+        docker("network", "disconnect", "--force", name, entry["Name"])
+    lab.manager.docker("network", "rm", name)
+    docker("rm", "--force", container, stranger)
+
+
+def test_ps_finds_a_task_by_the_ingress_network(lab: Lab) -> None:
+    lab.service("meshed", "--network=back", "--publish=8014:80", on="m")
+    lab.wait_running("meshed")
+    listed = lab.manager.docker("ps", "-q", "--filter=network=ingress").stdout
+    assert listed.split() == [lab.container("m", "meshed")]
+    lab.manager.docker("service", "rm", "meshed")
+
+
+@pytest.mark.parametrize("availability", ["pause", "drain"])
+def test_a_container_starts_on_a_node_that_takes_no_tasks(lab: Lab, availability: str) -> None:
+    docker, name = lab.manager.docker, f"during-{availability}"
+    docker("network", "create", "--driver=overlay", "--attachable", name)
+    lab.service(name, f"--network={name}", "--hostname=reached", on="w")
+    lab.wait_running(name)
+    docker("node", "update", f"--availability={availability}", "m")
+    try:
+        docker("run", "-d", "--name=visitor", f"--network={name}", *SERVER)
+        fetch = ("exec", "visitor", "timeout", "3", "wget", "-qO-", name)
+        wait_until("it reaches the service", lambda: docker(*fetch, check=False).stdout)
+    finally:
+        docker("node", "update", "--availability=active", "m")
+        docker("rm", "--force", "visitor")
+        docker("service", "rm", name)

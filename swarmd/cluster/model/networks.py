@@ -11,8 +11,8 @@ from swarmd.cluster.model.defaults import INGRESS_NAME, PREDEFINED_LABEL
 
 # Marks the network in clusters that are older than `NetworkSpec.ingress`.
 _INTERNAL_LABEL = "com.docker.swarm.internal"
-# Labels of a standalone container in a swarm network: the key by which its attachments refer to it,
-# and the original values (as JSON) of the HostConfig fields that swarmd has replaced.
+# Labels from which a node restores the missing record of a standalone container: the key by which
+# its attachments refer to it, and the original values (as JSON) of the replaced HostConfig fields.
 ATTACHMENT_LABEL = "swarmd.attachment"
 REQUESTED_LABEL = "swarmd.attachment.requested"
 _SUFFIX = r"\.swarmd-([0-9a-z]{25})(-[0-9]+)?"

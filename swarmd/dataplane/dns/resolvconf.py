@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from ipaddress import ip_address
+from ipaddress import IPv4Address, ip_address
 
 from msgspec import Struct
 
-# The resolver takes NAME.SEARCH_DOMAIN for NAME. Only containers with the option ndots need that.
+RESOLV_CONF = "/etc/resolv.conf"
+EMBEDDED_RESOLVER = IPv4Address("127.0.0.11")  # Docker Engine's, inside each container
+# The resolver takes NAME.SEARCH_DOMAIN for NAME. Only standalone containers with the option ndots
+# need that, and tasks that version 0.2.0 has started.
 SEARCH_DOMAIN = "swarmd.internal"
 
 

@@ -7,29 +7,38 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
 from aiohttp import web
 
-from swarmd.cluster.model.networks import original_of, with_swarm_names
+from swarmd.cluster.model.networks import is_ingress, with_swarm_names
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.filters import PortFilter
-from swarmd.engineapi.localnetworks import LocalNetworks, show_container
+from swarmd.engineapi.localnetworks import (
+    LocalNetworks,
+    balancer_names,
+    is_in_network,
+    show_container,
+)
 from swarmd.engineapi.routes import Route, Table
 from swarmd.engineapi.routes.engine import forward_request
+from swarmd.engineapi.routes.networks import find_swarm_network
+from swarmd.engineapi.volumesfrom import without_own_mounts
 from swarmd.transport.http.filters import Filters
+from swarmd.transport.http.jsonclient import segment
 from swarmd.transport.http.relay import relay
 
 # Sizes take long to compute, and a restart waits for the container's stop.
 ENGINE_TIMEOUT_SECONDS = 3600.0
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 
-_Handler = Callable[[RestCall, EngineClient, LocalNetworks], Awaitable[web.StreamResponse]]
+_Handler = Callable[[Context, RestCall, EngineClient, LocalNetworks], Awaitable[web.StreamResponse]]
 
 
 def _in_swarm(handler: _Handler) -> Route:
@@ -40,7 +49,7 @@ def _in_swarm(handler: _Handler) -> Route:
         if context.engine is None or networks is None or not networks.attacher.active:
             return await forward_request(context, call)
         try:
-            return await handler(call, context.engine, networks)
+            return await handler(context, call, context.engine, networks)
         except HTTPError as error:
             raise HTTPError(error.status, with_swarm_names(error.message)) from error
 
@@ -74,10 +83,8 @@ async def list_containers(context: Context, call: RestCall) -> web.StreamRespons
         return await forward_request(context, call)
     filters = call.filters()
     ports = PortFilter(filters)
-    own_keys = {"is-task", *ports.keys}.intersection(filters)
+    own_keys = {"is-task", "network", *ports.keys}.intersection(filters)
     passed = {key: filters.get(key) for key in filters if key not in own_keys}
-    if "network" in passed:
-        passed["network"] = await _with_engine_names(engine, passed["network"])
     query = dict(call.query)
     query["filters"] = json.dumps({key: dict.fromkeys(passed[key], True) for key in passed})
     wanted, limit = _wanted_kinds(filters), None
@@ -91,7 +98,10 @@ async def list_containers(context: Context, call: RestCall) -> web.StreamRespons
         found = [container for container in found if context.is_task(container) in wanted]
     if networks is not None:
         for container in found:
-            show_container(container, networks)
+            show_container(container, networks, context.is_task)
+    if terms := filters.get("network"):
+        local = await engine.get_json("/networks") or []
+        found = [container for container in found if is_in_network(container, terms, local)]
     return call.replies.json(list(filter(ports.includes, found))[:limit])
 
 
@@ -104,42 +114,43 @@ def _wanted_kinds(filters: Filters) -> set[bool | None]:
     return wanted
 
 
-async def _with_engine_names(engine: EngineClient, terms: list[str]) -> list[str]:
-    """Return the names or ids `terms`, and the engine's names of the swarm networks among them."""
-    found = list(terms)
-    for network in await engine.get_json("/networks") or []:
-        name, network_id = original_of(network["Name"]) or ("", "")
-        if name and any(term == name or network_id.startswith(term) for term in terms):
-            found.append(network["Name"])
-    return found
-
-
 async def inspect(
-    call: RestCall, engine: EngineClient, networks: LocalNetworks
+    context: Context, call: RestCall, engine: EngineClient, networks: LocalNetworks
 ) -> web.StreamResponse:
     """Return a container with the names and ids of the swarm's networks."""
     found = await _forward(call, engine)
     if isinstance(found, dict):
-        show_container(found, networks)
+        show_container(found, networks, context.is_task)
     return call.replies.json(found)
 
 
 async def create(
-    call: RestCall, engine: EngineClient, networks: LocalNetworks
+    context: Context, call: RestCall, engine: EngineClient, networks: LocalNetworks
 ) -> web.StreamResponse:
     """Create a container, which gets its addresses in the swarm's networks first."""
-    async with networks.attacher.creating(await _object(call)) as body:
-        if body is not None:
-            created = await _forward(call, engine, body=body)
-            warnings = networks.attacher.creation_warnings(body, call.query.get("name", ""))
-            created["Warnings"] = [*(created.get("Warnings") or ()), *warnings]
-    if body is None:
-        return await relay(call.request, engine, await call.body())
-    return call.replies.json(created, 201)
+    requested, send = await _object(call), partial(_forward, call, engine, "")
+    body = await _with_inherited_mounts(requested, engine, networks)
+    if created := await networks.attacher.create(body, call.query.get("name", ""), send):
+        return call.replies.json(created, 201)
+    if body != requested:
+        return call.replies.json(await send(body), 201)
+    return await relay(call.request, engine, await call.body())
+
+
+async def _with_inherited_mounts(body: Json, engine: EngineClient, networks: LocalNetworks) -> Json:
+    host, sources = body.get("HostConfig") or {}, {}
+    for entry in host.get("VolumesFrom") or ():
+        try:
+            source = await engine.get_json(f"/containers/{segment(entry.partition(':')[0])}/json")
+        except HTTPError:
+            return body  # The engine reports that in its own words.
+        sources[entry] = source
+    changed = without_own_mounts(host, sources, networks.is_own_mount)
+    return body if changed is host else body | {"HostConfig": changed}
 
 
 async def start(
-    call: RestCall, engine: EngineClient, networks: LocalNetworks
+    context: Context, call: RestCall, engine: EngineClient, networks: LocalNetworks
 ) -> web.StreamResponse:
     """Start or restart a container. It gets new addresses if its old ones were released."""
     status = 204
@@ -157,9 +168,12 @@ async def start(
 
 
 async def connect(
-    call: RestCall, engine: EngineClient, networks: LocalNetworks
+    context: Context, call: RestCall, engine: EngineClient, networks: LocalNetworks
 ) -> web.StreamResponse:
-    """Connect a container to a network, or disconnect it."""
+    """Connect a container to a network, or disconnect it.
+
+    A request that names a swarm network is never forwarded, because the engine lacks that name.
+    """
     body, attacher = await _object(call), networks.attacher
     container, settings = body.get("Container"), body.get("EndpointConfig") or {}
     if container and isinstance(container, str) and isinstance(settings, dict):
@@ -168,9 +182,26 @@ async def connect(
             done = await attacher.connect(call.ident, container, settings)
         else:
             done = await attacher.disconnect(call.ident, container)
+            done = done or await _disconnect_other(context, engine, networks, call.ident, container)
         if done:
             return call.replies.empty()
     return await relay(call.request, engine, await call.body())
+
+
+async def _disconnect_other(
+    context: Context, engine: EngineClient, networks: LocalNetworks, term: str, name: str
+) -> bool:
+    """Handle names that match no endpoint on the engine. False if `term` is no swarm network."""
+    network = await find_swarm_network(context, term)
+    if network is None:
+        return False
+    # Ansible disconnects each entry of `Containers`. The node's own goes with the last container.
+    if name in balancer_names(network) or await networks.attacher.disconnect(network.id, name):
+        return True
+    container = await engine.get_json(f"/containers/{segment(name)}/json")
+    if is_ingress(network):
+        raise HTTPError(403, "a task leaves the ingress network when its service publishes no port")
+    raise HTTPError(500, f"container {container['Id']} is not connected to network {term}")
 
 
 ROUTES: Table = {

@@ -6,7 +6,7 @@ import asyncio
 import heapq
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeAlias
 from urllib.parse import urlencode
 
@@ -20,6 +20,7 @@ from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.engine import Connection, EngineClient
 from swarmd.engineapi.errors import HTTPError, bad_request
+from swarmd.engineapi.localnetworks import show_event
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.timestamps import unix_nanos
 from swarmd.gocompat.strconv import quote
@@ -152,7 +153,7 @@ async def _engine_side(
     if engine is None:
         return [], None
     if since is None and end is None:
-        return [], await _engine_events(engine, call.request.raw_path)
+        return [], await _engine_events(engine, _target(call, since=None, until=None))
     begin, over = since or 0, now if end is None else min(end, now)
     past = [] if begin > over else await _engine_past(engine, call, begin, over)
     if end is not None and end <= now:
@@ -165,22 +166,35 @@ async def _engine_past(engine: EngineClient, call: RestCall, since: int, end: in
     head, data = await engine.call("GET", _target(call, since=since, until=end))
     if head.status >= 400:
         engine.decode(head, data)
-    lines = (line.strip(_AROUND) for line in data.split(b"\n"))
-    return [_past(line + b"\n") for line in lines if line]
+    return [_past(line) for line in _shown(data.split(b"\n"), call.filters())]
 
 
-def _target(call: RestCall, *, since: int, until: int | None) -> str:
+def _shown(lines: Iterable[bytes], filters: Filters) -> Iterator[bytes]:
+    """Yield the engine's events with the swarm's names, if they pass the filter `network`."""
+    for line in filter(None, (line.strip(_AROUND) for line in lines)):
+        event = json.loads(line)
+        show_event(event)
+        actor = event.get("Actor") or {}
+        names = (actor.get("ID"), (actor.get("Attributes") or {}).get("name"))
+        if any(filters.fuzzy("network", name or "") for name in names):
+            yield encode_json(event)
+
+
+def _target(call: RestCall, *, since: int | None, until: int | None) -> str:
     """Return path and query with which the engine is asked for its events of a period.
 
-    The filters are those of `call`. The times are in nanoseconds. If `until` is None, the period
-    does not end.
+    The filters are those of `call`, except for `network`. The times are in nanoseconds. Without
+    `since` the period begins now, and without `until` it does not end.
     """
-    query = {"since": _seconds(since)}
-    if until is not None:
-        query["until"] = _seconds(until)
-    if "filters" in call.query:
+    times = {"since": since, "until": until}
+    query = {name: _seconds(nanos) for name, nanos in times.items() if nanos is not None}
+    filters = call.filters()
+    if "network" in filters:
+        passed = {key: dict.fromkeys(filters.get(key), True) for key in filters if key != "network"}
+        query["filters"] = json.dumps(passed)
+    elif "filters" in call.query:
         query["filters"] = call.query["filters"]
-    return f"/v{call.version[0]}.{call.version[1]}/events?{urlencode(query)}"
+    return f"/v{call.version[0]}.{call.version[1]}/events?{urlencode(query)}".removesuffix("?")
 
 
 def _seconds(nanos: int) -> str:
@@ -217,7 +231,7 @@ async def _stream(
             async with Tasks() as tasks:
                 work = [tasks.spawn(_own(out, filters, channel), "events-own")]
                 if engine is not None:
-                    work.append(tasks.spawn(_engines(out, engine), "events-engine"))
+                    work.append(tasks.spawn(_engines(out, filters, engine), "events-engine"))
                 # If either source ends, the response ends. The client reconnects and gets both
                 # again.
                 ends = {*work, tasks.spawn(lost.wait(), "events-lost")}
@@ -236,13 +250,12 @@ async def _own(out: _Output, filters: Filters, channel: Channel[Json]) -> None:
             await out.event(event)
 
 
-async def _engines(out: _Output, connection: Connection) -> None:
+async def _engines(out: _Output, filters: Filters, connection: Connection) -> None:
     kept = b""
     async for piece in connection.body():
         *lines, kept = (kept + piece).split(b"\n")
-        for line in lines:
-            if line.strip(_AROUND):
-                await out.line(line.lstrip(b"\x1e") + b"\n")
+        for line in _shown(lines, filters):
+            await out.line(line)
 
 
 ROUTES: Table = {("GET", "/events"): events}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from aiohttp import web
@@ -64,6 +65,7 @@ _NO_GWBRIDGE = (
     ": on a swarmd node, containers in overlay networks have no address there. To reach one from "
     "the host, publish its port on 127.0.0.1"
 )
+_AMBIGUOUS = "network {term} is ambiguous ({count} matches found based on {by})"
 _IN_USE = re.compile(r"network [0-9A-Za-z]+ is in use")
 
 
@@ -74,23 +76,58 @@ async def list_networks(context: Context, call: RestCall) -> web.StreamResponse:
     """
     wanted = NetworkFilter(call.filters())
     cluster = await _cluster_networks(context)
-    in_use = (attachment.network for attachment in _attachments(context))
-    networks = {network.id: network for network in in_use} if cluster is None else cluster
+    networks = _overlays_in_use(context) if cluster is None else cluster
     out = [
         network_json(network, call.version, listed=True)
         for network in networks.values()
         if wanted.includes(network)
     ]
+    local: list[Json] = []
     if context.engine is not None:
-        try:
-            local = await context.engine.get_json(call.request.raw_path)
-        except Unreachable:  # without the engine, the cluster's networks are still shown
-            local = []
-        shown = {
-            network["Id"]: network for network in _existing(map(as_original, local or []), cluster)
-        }
-        out += [network for id, network in shown.items() if id not in networks]
+        with suppress(Unreachable):  # without the engine, the cluster's networks are still shown
+            local = await context.engine.get_json(call.request.raw_path) or []
+    shown = {network["Id"]: network for network in local if not original_of(network["Name"])}
+    if cluster is None:
+        # The engine has filtered these by its own names, ids and scope.
+        for network in _originals(await _local_networks(context.engine)):
+            if wanted.includes(_as_message(network)):
+                shown[network["Id"]] = network
+    out += [found for found in _existing(shown.values(), cluster) if found["Id"] not in networks]
     return call.replies.json(out)
+
+
+async def find_swarm_network(context: Context, term: str) -> api.Network | None:
+    """Return the one swarm network with this id, name or id prefix. A local network's name wins."""
+    local = {network["Id"]: network["Name"] for network in await _local_networks(context.engine)}
+    if term in local or term in local.values():
+        return None
+    networks = await _swarm_networks(context)
+    names = local | {id: network.spec.annotations.name for id, network in networks.items()}
+    with suppress(HTTPError):
+        return networks.get(_unique(names, term, _AMBIGUOUS))
+    return None
+
+
+async def _swarm_networks(context: Context) -> dict[str, api.Network]:
+    """Return the cluster's networks by id or, without a manager, those in use on this node."""
+    if (cluster := await _cluster_networks(context)) is not None:
+        return cluster
+    on_engine = map(_as_message, _originals(await _local_networks(context.engine)))
+    return {network.id: network for network in on_engine} | _overlays_in_use(context)
+
+
+def _overlays_in_use(context: Context) -> dict[str, api.Network]:
+    return {attachment.network.id: attachment.network for attachment in _attachments(context)}
+
+
+def _originals(local: Iterable[Json]) -> list[Json]:
+    return [as_original(network) for network in local if original_of(network["Name"])]
+
+
+def _as_message(network: Json) -> api.Network:
+    """Convert the fields by which a network is named or filtered."""
+    spec = {"annotations": {"name": network["Name"], "labels": network.get("Labels")}}
+    return api.Network(id=network["Id"], spec=spec, driver_state={"name": network.get("Driver")})
 
 
 def _attachments(context: Context) -> Sequence[api.NetworkAttachment]:
@@ -196,7 +233,7 @@ async def _local(context: Context, call: RestCall, id: str, on_engine: list[Json
     if attachment is not None and context.networks is not None:
         containers = await context.engine.get_json(f"{prefix}/containers/json") or []
         for container in containers:
-            show_container(container, context.networks)
+            show_container(container, context.networks, context.is_task)
         out = network_json(attachment.network, call.version)
         entries = container_entries(containers, id)
         if entries or is_ingress(attachment.network):
@@ -318,7 +355,7 @@ async def remove(context: Context, call: RestCall) -> web.StreamResponse:
     Raises `HTTPError` (404) if neither has it.
     """
     local = await _local_networks(context.engine)
-    cluster = await _cluster_networks(context) or {}
+    cluster = await _swarm_networks(context)
     names = {
         network["Id"]: str(network["Name"])
         for network in local
@@ -326,8 +363,7 @@ async def remove(context: Context, call: RestCall) -> web.StreamResponse:
         if network["Id"].startswith(call.ident) or not network.get("Ingress")
     }
     names |= {network.id: network.spec.annotations.name for network in cluster.values()}
-    ambiguous = "network {term} is ambiguous ({count} matches found based on {by})"
-    id = _unique(names, call.ident, ambiguous)
+    id = _unique(names, call.ident, _AMBIGUOUS)
     call.subject = Subject("network", id, names[id])
     scopes = {network["Id"]: network.get("Scope") for network in local}
     if id in scopes and scopes[id] != "swarm":

@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
@@ -20,6 +20,8 @@ from swarmd.worker.engine.base import TaskFailed
 from swarmd.worker.engine.container import LABEL, task_of
 
 log = logging.getLogger(__name__)
+
+R = TypeVar("R", bound=msgspec.Struct)
 
 _FILE_NAME = re.compile(r"[0-9A-Za-z_-]{1,64}")
 _SWARM_ID = re.compile(r"[0-9a-z]{25}")
@@ -33,47 +35,55 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     abandoned: bool = False  # the node has left the task's swarm
 
 
-class Records:
-    """One file for each task, written before anything is made for it and deleted last."""
+class RecordFiles(Generic[R]):
+    """A directory with one JSON file for each record."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, kind: type[R]) -> None:
+        self._kind = kind
         self._directory = directory
-        self._unsaved: dict[str, ContainerRecord] = {}  # a full disk must not end a task
+        self._unsaved: dict[str, R] = {}  # a full disk must not end a task
 
-    def get(self, task_id: str) -> ContainerRecord | None:
-        """Return the task's record; None if it is missing or damaged."""
-        if task_id in self._unsaved:
-            return self._unsaved[task_id]
+    def get(self, key: str) -> R | None:
+        """Return a record; None if it is missing or damaged."""
+        if key in self._unsaved:
+            return self._unsaved[key]
         try:
-            data = path_below(self._directory, task_id).read_bytes()
-            return msgspec.json.decode(data, type=ContainerRecord)
+            data = path_below(self._directory, key).read_bytes()
+            return msgspec.json.decode(data, type=self._kind)
         except (OSError, ValueError, msgspec.DecodeError, TaskFailed):
             return None
 
-    def put(self, task_id: str, record: ContainerRecord) -> None:
-        """Store the task's record. Raises `TaskFailed` for a malformed id."""
-        path, draft = path_below(self._directory, task_id), self._directory / ".draft"
+    def put(self, key: str, record: R) -> None:
+        """Store a record. Raises `TaskFailed` for a malformed key."""
+        path, draft = path_below(self._directory, key), self._directory / ".draft"
         try:
             self._directory.mkdir(mode=0o700, exist_ok=True)
             draft.write_bytes(msgspec.json.encode(record))
             draft.replace(path)
-            self._unsaved.pop(task_id, None)
+            self._unsaved.pop(key, None)
         except OSError as error:
-            log.warning("the record of task %s is kept in memory only: %s", task_id, error)
-            self._unsaved[task_id] = record
+            log.warning("the record of %s is kept in memory only: %s", key, error)
+            self._unsaved[key] = record
 
-    def delete(self, task_id: str) -> None:
-        """Delete the task's record if there is one."""
-        self._unsaved.pop(task_id, None)
+    def delete(self, key: str) -> None:
+        """Delete a record if there is one."""
+        self._unsaved.pop(key, None)
         with suppress(OSError, TaskFailed):
-            path_below(self._directory, task_id).unlink()
+            path_below(self._directory, key).unlink()
 
-    def all(self) -> dict[str, ContainerRecord]:
-        """Return all records, by the id of their task."""
+    def all(self) -> dict[str, R]:
+        """Return all records, by their keys."""
         ids = set(self._unsaved)
         with suppress(OSError):
             ids.update(path.name for path in self._directory.iterdir())
         return {id: record for id in sorted(ids) if (record := self.get(id))}
+
+
+class Records(RecordFiles[ContainerRecord]):
+    """One file for each task, written before anything is made for it and deleted last."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, ContainerRecord)
 
     def is_task(self, listed: Mapping[str, Any]) -> bool:
         """True if an entry of GET /containers/json is the container of a task."""

@@ -50,7 +50,6 @@ from swarmd.worker.executor.process import EngineProcess
 from swarmd.worker.executor.pull import pull_image
 from swarmd.worker.executor.status import container_of, finished_at, stopped_from_outside
 from swarmd.worker.networks.endpoints import Endpoints
-from swarmd.worker.networks.networks import with_networks
 from swarmd.worker.networks.tasknetworks import TaskNetworks
 from swarmd.worker.volumes.localdata import LocalData
 from swarmd.worker.volumes.volumedata import VolumeData
@@ -97,7 +96,9 @@ class EngineExecutor:
         self._files = files
         self._records = Records(records)
         self._clock = clock
-        self._networks = networks or TaskNetworks(engine, Endpoints.without_service())
+        self._networks = networks or TaskNetworks(
+            engine, Endpoints.without_service(), records.parent
+        )
         self._api_sockets = api_sockets or {}
         self.local_data = LocalData(engine, records.with_name("copies.json"), clock)
         self._volumes = VolumeData(
@@ -135,7 +136,7 @@ class EngineExecutor:
                     if event.get("Type") == "volume":
                         self.local_data.on_event(event)
                         continue
-                    self._networks.attachments.on_event(event)
+                    self._networks.on_event(event)
                     if id := task_of((event.get("Actor") or {}).get("Attributes") or {}):
                         changed(id)
 
@@ -218,9 +219,7 @@ class EngineExecutor:
                 await self.local_data.prepare(task, spec)
                 await create_volumes(calls, spec)
                 async with self._networks.prepared(task, spec) as endpoints:
-                    connect_all = dialect.creates_with_all_networks
-                    dns = await self._networks.dns_for_creation(task)
-                    body = with_networks(body, endpoints, connect_all=connect_all, dns=dns)
+                    body = await self._networks.create_request(task, body, endpoints)
                     await uninterrupted(self._create(task, body), CREATE_GRACE_SECONDS)
         except EngineConflict:
             if await self._container(task) is None:
@@ -266,8 +265,7 @@ class EngineExecutor:
         Only what this executor has a record of is touched. Networks that were created for tasks
         go with their last container.
         """
-        self._networks.attachments.forget(task_id)
-        self._networks.dns.forget(task_id)
+        self._networks.forget(task_id)
         record = self._records.get(task_id)
         if record is None:
             with translated():

@@ -21,9 +21,10 @@ from swarmd.dataplane.protocol import TaskConfig, TaskResult
 from swarmd.transport.http.errors import HTTPError, Unreachable
 from swarmd.transport.http.jsonclient import segment
 from swarmd.worker.engine.client import EngineConnector
+from swarmd.worker.engine.container import Json
 from swarmd.worker.engine.ownership import task_by_name
 from swarmd.worker.networks.endpoints import Endpoints
-from swarmd.worker.networks.networks import Json, LocalEndpoint, overlay_endpoints
+from swarmd.worker.networks.networks import LocalEndpoint, overlay_endpoints
 
 log = logging.getLogger(__name__)
 
@@ -53,6 +54,10 @@ class EngineNetworks:
         self._endpoints = endpoints
         self._lock = asyncio.Lock()  # held while a network is created or removed
         self._pinned: Counter[str] = Counter()
+
+    def unchanging(self) -> asyncio.Lock:
+        """Return a lock under which no container is out of a network that is being replaced."""
+        return self._lock
 
     @contextmanager
     def pinned(self, endpoints: Sequence[LocalEndpoint]) -> Iterator[None]:
@@ -178,6 +183,17 @@ class EngineNetworks:
                 await call()
             finally:
                 await self._calls().delete(f"/networks/{segment(name)}")
+
+    async def remove_leftovers(self, container_id: str) -> None:
+        """Remove the endpoints of a removed container, which would keep its name and addresses.
+
+        Docker Engine leaves them if the container was connected while it waited for its restart.
+        """
+        for network in await self._list():
+            with suppress(HTTPError):  # The network has gone, or a new container has the name.
+                details = await self._calls().get(f"/networks/{segment(network['Name'])}")
+                if endpoint := (details.get("Containers") or {}).get(container_id):
+                    await self.disconnect(endpoint["Name"], network["Name"])
 
     async def remove_unused(self) -> None:
         """Remove networks that no container needs. A failure is logged; the next call retries."""

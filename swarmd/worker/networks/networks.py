@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any
+from ipaddress import IPv4Address
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -18,12 +18,11 @@ from swarmd.cluster.model.networks import (
     original_of,
     with_swarm_names,
 )
-from swarmd.dataplane.dns.resolvconf import SEARCH_DOMAIN, ResolvConf
 from swarmd.dataplane.protocol import ContainerInterface, TaskConfig, TaskResult
 from swarmd.worker.engine.base import TaskFailed
+from swarmd.worker.engine.container import Json
 from swarmd.worker.engine.dialect import Dialect
-
-Json = dict[str, Any]
+from swarmd.worker.networks.inspection import RunState, run_state
 
 
 class LocalEndpoint(Struct, frozen=True):
@@ -33,7 +32,6 @@ class LocalEndpoint(Struct, frozen=True):
     create: Json | None = None  # the body of POST /networks/create; None if every engine has it
     settings: Json = {}  # the container's EndpointSettings
     interface: ContainerInterface | None = None  # for an overlay network
-    embedded_dns: bool = True  # whether the engine's resolver is asked first, as in Docker
     is_foreign: bool = False  # a task's overlay network that is not of the task's own stack
 
 
@@ -56,7 +54,7 @@ def overlay_endpoints(
 
     They are not `Internal`, whatever the overlay network is: some engines would forward no names.
     """
-    found, embedded_dns = [], dialect.has_embedded_dns
+    found = []
     for attachment, interface in zip(config.connected, result.interfaces, strict=True):
         network = attachment.network
         cidrs = [subnet.cidr for subnet in network.subnets]
@@ -75,9 +73,7 @@ def overlay_endpoints(
         address = {"IPv4Address": str(interface.address)}
         endpoint = {"IPAMConfig": address, "MacAddress": interface.mac}
         is_foreign = bool(config.service_id and attachment.rank)
-        found.append(
-            LocalEndpoint(request["Name"], request, endpoint, interface, embedded_dns, is_foreign)
-        )
+        found.append(LocalEndpoint(request["Name"], request, endpoint, interface, is_foreign))
     return found
 
 
@@ -117,8 +113,7 @@ def interface_fault(
         for name, settings in ((info.get("NetworkSettings") or {}).get("Networks") or {}).items()
         if (original := original_of(name))
     }
-    # A container that waits for its restart counts as running, but has no interfaces.
-    running = info["State"].get("Running") and not info["State"].get("Restarting")
+    running = run_state(info["State"]) is RunState.RUNNING
     for interface in interfaces if running else ():
         if interface.network_id not in present:
             return f"the container is not connected to the network {interface.network_id}"
@@ -137,18 +132,12 @@ def interface_fault(
 
 
 def with_networks(
-    body: Json,
-    endpoints: Sequence[LocalEndpoint],
-    *,
-    connect_all: bool = False,
-    dns: ResolvConf | None,
+    body: Json, endpoints: Sequence[LocalEndpoint], *, connect_all: bool = False
 ) -> Json:
     """Return the body of POST /containers/create for a container in the networks of `endpoints`.
 
     Without `connect_all` it names only the first, and the others must be connected before the
-    start. With an overlay network the network service resolves names and publishes ports.
-    `dns` is what the engine gives containers by default. With None the container keeps all that,
-    and is redirected after its start.
+    start. With an overlay network the network service publishes the ports.
     """
     if not endpoints:
         return body
@@ -159,54 +148,17 @@ def with_networks(
     if len(named) > 1 or first.settings:
         configs = {endpoint.name: endpoint.settings for endpoint in named}
         body["NetworkingConfig"] = {"EndpointsConfig": configs}
-    ranked = sorted(endpoints, key=lambda endpoint: endpoint.is_foreign)
-    if gateways := [endpoint.interface.gateway for endpoint in ranked if endpoint.interface]:
+    if any(endpoint.interface for endpoint in endpoints):
         host["PortBindings"] = {}
-        if dns is not None:
-            embedded = all(endpoint.embedded_dns for endpoint in endpoints)
-            host["Dns"] = [str(gateways[0])]
-            is_mixed = ranked[0].is_foreign != ranked[-1].is_foreign
-            if embedded and is_mixed and len(gateways) == len(endpoints):
-                host |= _own_names_first(host, dns)
-            else:
-                host |= _search_settings(host, dns, embedded=embedded)
         if len(endpoints) > 1:
             host["Sysctls"] = _multihomed_sysctls(host) | (host.get("Sysctls") or {})
     return body
 
 
-def _own_names_first(host: Json, defaults: ResolvConf) -> Json:
-    """Return the fields of the HostConfig that make DNS queries bypass the engine's resolver.
-
-    The engine's resolver would return a local container of any network, even for a name in the
-    task's own stack. It knows no names in the search domain, so those queries bypass it from the
-    moment the container starts. `redirect_script` detects that domain, and then redirects all other
-    queries too.
-    """
-    options = [
-        option for option in host.get("DnsOptions") or defaults.options if option != "ndots:0"
-    ]
-    if not any(option.startswith("ndots:") for option in options):
-        options.append("ndots:1")
-    search = host.get("DnsSearch") or defaults.search
-    others = [domain for domain in search if domain not in (".", SEARCH_DOMAIN)]
-    return {"DnsOptions": options, "DnsSearch": [SEARCH_DOMAIN, *others]}
-
-
-def _search_settings(host: Json, defaults: ResolvConf, *, embedded: bool) -> Json:
-    """Return the fields of the HostConfig with which a name without a dot reaches the resolver."""
-    options = list(host.get("DnsOptions") or defaults.options)
-    ndots = [option for option in options if option.startswith("ndots:")]
-    if not embedded:  # without the option, search domains would come first
-        return {} if ndots else {"DnsOptions": [*options, "ndots:0"]}
-    # Docker's resolver forwards no such name once ndots is set, even to its own default of 0.
-    if not ndots:
-        return {}
-    if ndots[-1] == "ndots:0":
-        others = [option for option in options if option not in ndots]
-        return {"DnsOptions": others or ["timeout:5"]}  # the default; none would be the engine's
-    search = host.get("DnsSearch") or defaults.search
-    return {"DnsSearch": [*(d for d in search if d not in (".", SEARCH_DOMAIN)), SEARCH_DOMAIN]}
+def resolver_address(endpoints: Sequence[LocalEndpoint]) -> IPv4Address:
+    """Return the gateway of a container's first overlay network, preferring its own stack's."""
+    ranked = sorted(endpoints, key=lambda endpoint: endpoint.is_foreign)
+    return next(endpoint.interface.gateway for endpoint in ranked if endpoint.interface)
 
 
 def _multihomed_sysctls(host: Json) -> Json:

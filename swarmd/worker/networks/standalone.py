@@ -1,294 +1,299 @@
-"""Containers of `docker run` in swarm networks: their requests and their state. Pure functions.
+"""Plans the networks of a standalone container: one of `docker run`, which is no task. Pure.
 
-Nothing is stored but two labels of the container. `info` is always its inspection by the engine.
+`plan` reads the container's inspection, its record and its attachments. An attachment is a task
+without a service, which holds its address in one network. `reconciler.py` applies plans.
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from ipaddress import IPv4Address
+from typing import NamedTuple
 
+from msgspec import Struct, ValidationError, convert
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.cluster.model.networks import (
-    ATTACHMENT_LABEL,
-    OVERLAY_PREFIX,
-    REQUESTED_LABEL,
-    is_overlay,
-    original_of,
-    with_swarm_names,
+from swarmd.cluster.model.networks import is_overlay
+from swarmd.dataplane.protocol import Port, TaskConfig, TaskState
+from swarmd.worker.networks.containerrules import NO_RULES, ContainerRules, Redirect, rules_for
+from swarmd.worker.networks.inspection import (
+    Endpoint,
+    EndpointSettings,
+    Inspection,
+    PortBindings,
+    RunState,
 )
-from swarmd.dataplane.dns.resolvconf import ResolvConf
-from swarmd.dataplane.protocol import Port, TaskConfig, TaskState, mac_of
-from swarmd.worker.networks.networks import Json, LocalEndpoint, with_networks
 from swarmd.worker.networks.overlay import SHORT_ID_LENGTH, task_attachment
+from swarmd.worker.networks.records import AttachmentRecord
 
-_ENGINE_MODES = ("", "default", "bridge", "host", "none")
+
+class Publisher(Enum):
+    """Who binds a container's ports on the host."""
+
+    NOBODY = auto()
+    ENGINE = auto()
+    SWARMD = auto()
 
 
-def named_networks(body: Json) -> dict[str, Json]:
-    """Return the endpoint settings in a request to create a container, by the network's name or id.
+class DnsPath(Enum):
+    """How a container's look-ups reach a server."""
 
-    The networks that every engine has are left out.
+    ENGINE = auto()  # swarmd has no part in them.
+    GATEWAY = auto()  # The container was created with swarmd's resolver as its server.
+    INTERCEPTED = auto()  # Rules put the resolver in front of the container's own servers.
+    FALLBACK = auto()  # It has lost the resolver, so a rule leads to an outside server.
+
+
+class Loss(Enum):
+    """What a container loses with its last overlay network. The engine cannot take it over."""
+
+    DNS = "its DNS server"
+    PORTS = "its published ports"
+
+
+class Connection(NamedTuple):
+    """An attachment, with the container's settings in that network."""
+
+    attachment: api.Task
+    settings: EndpointSettings
+
+    @property
+    def network(self) -> api.Network:
+        """The swarm's network."""
+        return self.attachment.networks[0].network
+
+
+class Change(Struct, frozen=True):
+    """What a request is about to do to a container."""
+
+    leaves: tuple[str, ...] = ()  # By the engine's names. It leaves before it joins.
+    joins: tuple[Connection, ...] = ()
+    joins_local: Endpoint | None = None  # A network that only the engine knows.
+    starts: bool = False
+
+
+NO_CHANGE = Change()
+
+
+class Host(Struct, frozen=True):
+    """What decides where a container's look-ups of outside names go."""
+
+    engine_servers: tuple[str, ...] = ()  # The engine's option `dns`.
+    servers: tuple[str, ...] = ()  # The host's own.
+    internal_networks: frozenset[str] = frozenset()  # By the engine's names.
+
+
+class Plan(Struct, frozen=True):
+    """What a container is to have."""
+
+    kept: tuple[api.Task, ...]  # Its other attachments are given back.
+    config: TaskConfig | None  # What the network service holds; None without an overlay network.
+    publisher: Publisher = Publisher.NOBODY
+    dns: DnsPath = DnsPath.ENGINE
+    rules: ContainerRules = NO_RULES
+    losses: tuple[Loss, ...] = ()
+    # The engine has tried to restart it before the devices of its networks existed.
+    needs_start: bool = False
+
+
+def plan(
+    container: Inspection | None,
+    record: AttachmentRecord,
+    attachments: Sequence[api.Task],
+    host: Host,
+    change: Change = NO_CHANGE,
+) -> Plan:
+    """Return what a container needs now or, with a `change`, before the engine carries that out.
+
+    `container` is None before its creation and after its removal. Raises `ValueError` for an
+    unusable network or port.
     """
-    mode = (body.get("HostConfig") or {}).get("NetworkMode") or ""
-    named = {mode: {}} | ((body.get("NetworkingConfig") or {}).get("EndpointsConfig") or {})
-    return {
-        name: settings or {}
-        for name, settings in named.items()
-        if name not in _ENGINE_MODES and ":" not in name
-    }
+    connections = list(_connections(container, attachments, change))
+    kept = tuple(connection.attachment for connection in connections)
+    overlays = {found.network.id: found for found in connections if is_overlay(found.network)}
+    if container is None:
+        return Plan(kept, _addresses(record.key, overlays) if overlays else None)
+
+    others = _other_networks(container, overlays, change)
+    publisher = _publisher(container, record, change, has_other_network=bool(others))
+    dns = _dns_path(record, has_overlay=bool(overlays))
+    config, rules = None, NO_RULES
+    if overlays:
+        ports = ports_of(_bindings(container, record)) if publisher is Publisher.SWARMD else ()
+        config = replace(
+            _with_names(_addresses(record.key, overlays), container),
+            ports=ports,
+            client_address=not others,
+            routes_replies=bool(ports and others),
+            dns_redirected=dns is DnsPath.INTERCEPTED,
+            dns_servers=record.dns_servers if record.gateway else container.dns_servers,
+            engine_dns_servers=host.engine_servers,
+            other_egress=bool(others - host.internal_networks),
+            links=tuple(link for found in connections for link in found.settings.links),
+        )
+        rules = rules_for(config, container, record.gateway)
+    elif dns is DnsPath.FALLBACK:
+        rules = ContainerRules(fallback=_fallback(record, host))
+    # Tools rearrange a new container's networks in any order, so only its start checks them.
+    losses = () if container.state is RunState.CREATED else losses_of(container, record)
+    has_failed = container.failed_on_network and not container.is_started
+    needs_start = bool(kept) and has_failed and container.has_restart_policy
+    return Plan(kept, config, publisher, dns, rules, losses, needs_start)
 
 
-def static_addresses(settings: Json) -> list[str]:
-    """Return the address that `--ip` asks for, as AttachNetwork takes it."""
-    address = (settings.get("IPAMConfig") or {}).get("IPv4Address")
-    return [address] if address else []
+# Networks
 
 
-def with_user_settings(endpoint: LocalEndpoint, settings: Json) -> LocalEndpoint:
-    """Add the user's aliases, links and the like to an endpoint; in an overlay not the address."""
-    kept = ["Aliases", "Links", "DriverOpts", "GwPriority"]
-    if endpoint.interface is None:
-        kept += ["IPAMConfig", "MacAddress"]
-    own = {name: settings[name] for name in kept if settings.get(name)}
-    return replace(endpoint, settings=endpoint.settings | own)
+def is_needed(attachment: api.Task, container: Inspection) -> bool:
+    """True if a container uses an attachment, and is to keep it.
 
-
-def create_request(
-    body: Json, key: str, endpoints: Mapping[str, LocalEndpoint], dns: ResolvConf | None
-) -> Json:
-    """Return the request `body` with copies in the place of the swarm's networks that it names.
-
-    `key` is what the managers know the container by, since it has no id yet. `dns` is as for
-    `with_networks`.
-    """
-    host = body.get("HostConfig") or {}
-    given = (body.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
-    configs = {name: settings for name, settings in given.items() if name not in endpoints}
-    configs |= {endpoint.name: endpoint.settings for endpoint in endpoints.values()}
-    requested = {name: host.get(name) for name in ("Dns", "PortBindings")}
-    labels = {ATTACHMENT_LABEL: key, REQUESTED_LABEL: json.dumps(requested)}
-    mode = host.get("NetworkMode") or ""
-    changed = with_networks(body, list(endpoints.values()), dns=dns)["HostConfig"] | {
-        "NetworkMode": endpoints[mode].name if mode in endpoints else mode,
-    }
-    return body | {
-        "Labels": (body.get("Labels") or {}) | labels,
-        "HostConfig": changed,
-        "NetworkingConfig": {"EndpointsConfig": configs},
-    }
-
-
-def key_of(info: Json) -> str:
-    """Return what the container's attachments name as their container."""
-    return str((info["Config"].get("Labels") or {}).get(ATTACHMENT_LABEL) or info["Id"])
-
-
-def copies_of(info: Json) -> dict[str, tuple[str, Json]]:
-    """Return the copy's name and the container's endpoint there, by id of the swarm's network."""
-    networks = (info.get("NetworkSettings") or {}).get("Networks") or {}
-    return {
-        original[1]: (name, settings or {})
-        for name, settings in networks.items()
-        if (original := original_of(name))
-    }
-
-
-def overlays_of(info: Json) -> set[str]:
-    """Return the ids of the swarm's overlay networks to which a container is connected."""
-    return {id for id, (copy, _) in copies_of(info).items() if copy.startswith(OVERLAY_PREFIX)}
-
-
-def address_of(settings: Json) -> str:
-    """Return the IPv4 address of an endpoint, also while its container is stopped; or ""."""
-    return next(iter(static_addresses(settings)), settings.get("IPAddress") or "")
-
-
-def own_mac(settings: Json) -> str | None:
-    """Return an endpoint's MAC if the user chose it; None if it follows from the address."""
-    mac, address = str(settings.get("MacAddress") or "").lower(), address_of(settings)
-    return mac if mac and not (address and mac == mac_of(IPv4Address(address))) else None
-
-
-def is_needed(task: api.Task, info: Json) -> bool:
-    """True if a container has the attachment `task`, and is to keep it.
-
-    A stopped container releases its address, unless the user chose the address or the engine may
+    A stopped container gives its address back, unless the user chose the address or the engine may
     restart the container automatically.
     """
-    attachment = task.networks[0]
-    _, settings = copies_of(info).get(attachment.network.id, ("", None))
-    if settings is None:
+    network = attachment.networks[0].network
+    endpoint = container.swarm_endpoints.get(network.id)
+    if endpoint is None or (
+        is_overlay(network) and not suits(attachment, endpoint.settings.address)
+    ):
         return False
-    addresses = ["", *(address.partition("/")[0] for address in attachment.addresses)]
-    if is_overlay(attachment.network) and address_of(settings) not in addresses:
-        return False
-    static = any(attachment.addresses for attachment in task.spec.networks)
-    return static or restart_policy(info) != "no" or info["State"]["Status"] != "exited"
+    is_static = any(requested.addresses for requested in attachment.spec.networks)
+    return is_static or container.has_restart_policy or container.state is not RunState.EXITED
 
 
-def restart_policy(info: Json) -> str:
-    """Return the name of the container's restart policy."""
-    return str((info["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no")
+def suits(attachment: api.Task, address: str) -> bool:
+    """True if an attachment holds this IPv4 address. Any attachment suits the address ""."""
+    held = (cidr.partition("/")[0] for cidr in attachment.networks[0].addresses)
+    return not address or address in held
 
 
-def container_config(
-    key: str,
-    tasks: Sequence[api.Task],
-    info: Json | None,
-    macs: Mapping[str, str | None],
-    *,
-    starting: bool = False,
-) -> TaskConfig | None:
-    """Return a container with these attachments; None if none is to an overlay network.
+def _connections(
+    container: Inspection | None, attachments: Sequence[api.Task], change: Change
+) -> Iterator[Connection]:
+    """A network that the container is about to leave is included: it still uses the address."""
+    joins = {connection.network.id: connection for connection in change.joins}
+    for attachment in attachments:
+        network_id = attachment.networks[0].network.id
+        if network_id not in joins and container and is_needed(attachment, container):
+            yield Connection(attachment, container.swarm_endpoints[network_id].settings)
+    yield from joins.values()
 
-    `info` is None before its creation. `macs` has the MACs that the user chose, by network id.
-    """
-    overlays = [task.networks[0] for task in tasks if is_overlay(task.networks[0].network)]
-    if not overlays:
-        return None
-    present = copies_of(info) if info else {}
-    attachments = []
-    for attachment in overlays:
-        _, settings = present.get(attachment.network.id, ("", {}))
-        mac = macs.get(attachment.network.id, own_mac(settings))
-        attachments.append(replace(task_attachment(attachment), mac=mac))
-    config = TaskConfig(key, TaskState.PREPARED, key, tuple(attachments))
-    if info is None:
-        return config
-    running = bool(info["State"].get("Running")) and not info["State"].get("Restarting")
-    ours = {
-        present[attachment.network.id][0]
-        for attachment in overlays
-        if attachment.network.id in present
+
+def _other_networks(
+    container: Inspection, overlays: Mapping[str, Connection], change: Change
+) -> set[str]:
+    """Return the engine's names of the networks that may take the default route from `overlays`."""
+    return {
+        endpoint.name
+        for endpoint in container.endpoints
+        if endpoint.network_id not in overlays
+        and not (endpoint.is_overlay and endpoint.name in change.leaves)
     }
-    alone = ours >= set(info["NetworkSettings"].get("Networks") or ())
-    aliases = [info["Id"][:SHORT_ID_LENGTH], info["Config"].get("Hostname")]
-    requested = requested_settings(info)
-    # The engine has kept the ports of a container that was created without an overlay network.
-    # However, it publishes them only while a bridge network has the default route.
-    engine_has_ports = requested.get("PortBindings") == info["HostConfig"].get("PortBindings")
-    is_unpublished = running and not any((info["NetworkSettings"].get("Ports") or {}).values())
-    ours_to_publish = alone or is_unpublished or not engine_has_ports
-    publishes = ours_to_publish and (starting or info["State"].get("Running"))
-    ports = tuple(_ports(info, requested)) if publishes else ()
+
+
+def _addresses(key: str, overlays: Mapping[str, Connection]) -> TaskConfig:
+    attachments = tuple(
+        replace(task_attachment(attachment.networks[0]), mac=settings.mac, aliases=settings.aliases)
+        for attachment, settings in overlays.values()
+    )
+    return TaskConfig(key, TaskState.PREPARED, key, attachments)
+
+
+def _with_names(config: TaskConfig, container: Inspection) -> TaskConfig:
+    aliases = filter(None, (container.id[:SHORT_ID_LENGTH], container.hostname))
     return replace(
         config,
-        state=TaskState.SERVING if running else TaskState.PREPARED,
-        container_name=info["Name"].removeprefix("/"),
-        attachments=tuple(
-            replace(
-                attachment,
-                aliases=tuple(present.get(attachment.network.id, ("", {}))[1].get("Aliases") or ()),
-            )
-            for attachment in attachments
-        ),
-        task_aliases=tuple(dict.fromkeys(filter(None, aliases))),
-        ports=ports,
-        dns_servers=tuple(requested.get("Dns") or ()),
-        dns_redirected=not configured_gateways(info),
-        client_address=alone,
-        routes_replies=bool(ports) and not alone,
-        links=tuple(link for _, settings in present.values() for link in _links(settings)),
+        state=TaskState.SERVING if container.state is RunState.RUNNING else TaskState.PREPARED,
+        container_name=container.name,
+        task_aliases=tuple(dict.fromkeys(aliases)),
     )
 
 
-def _links(settings: Json) -> Iterator[tuple[str, str]]:
-    """Yield (alias, name) for an endpoint's links: "NAME:ALIAS" or "/NAME:/CONTAINER/ALIAS"."""
-    for link in settings.get("Links") or ():
-        name, _, alias = link.lower().partition(":")
-        if alias:
-            yield alias.rpartition("/")[2], name.removeprefix("/")
+# Ports
 
 
-def configured_gateways(info: Json) -> list[IPv4Address]:
-    """Return the gateway that swarmd made the container's DNS server at its creation, if any."""
-    servers = info["HostConfig"].get("Dns") or []
-    if servers == (requested_settings(info).get("Dns") or []):
-        return []
-    with suppress(ValueError):
-        return [IPv4Address(server) for server in servers]
-    return []
+def _publisher(
+    container: Inspection, record: AttachmentRecord, change: Change, *, has_other_network: bool
+) -> Publisher:
+    """Decide who binds the ports. They change hands nowhere else.
 
-
-def has_left_overlays(container: Json) -> bool:
-    """Return whether a container was created in an overlay network, and is in none now.
-
-    `container` is its inspection, or its entry in GET /containers/json.
+    The engine binds the ports that it knows only while a bridge has the default route, and fails
+    if they are taken then. So it gets the first try, and swarmd takes what it has left unbound.
     """
-    mode = str((container.get("HostConfig") or {}).get("NetworkMode") or "")
-    return mode.startswith(OVERLAY_PREFIX) and not overlays_of(container)
+    if not (_bindings(container, record) and (container.is_started or change.starts)):
+        return Publisher.NOBODY
+    joins_overlay = [is_overlay(connection.network) for connection in change.joins]
+    staying = (endpoint for endpoint in container.endpoints if endpoint.name not in change.leaves)
+    has_overlay = any(joins_overlay) or any(endpoint.is_overlay for endpoint in staying)
+    if record.port_bindings:
+        return Publisher.SWARMD if has_overlay else Publisher.NOBODY
+    gains_other_network = not change.starts and (change.joins_local or not all(joins_overlay))
+    if gains_other_network or not has_overlay:
+        return Publisher.ENGINE
+    is_unbound = container.state is RunState.RUNNING and not container.engine_publishes
+    return Publisher.SWARMD if is_unbound or not has_other_network else Publisher.ENGINE
 
 
-def overlay_problem(info: Json) -> str:
-    """Return what a container lacks because it has left its last overlay network; or "".
+def _bindings(container: Inspection, record: AttachmentRecord) -> PortBindings:
+    on_any_port: PortBindings = {name: [{}] for name in container.publish_all}
+    return on_any_port | (record.port_bindings or container.port_bindings)
 
-    The network service has the ports and the DNS of a container that was created in an overlay
-    network, and the engine cannot take them over later.
-    """
-    if not has_left_overlays(info):
-        return ""
-    lost = ["its DNS server"] if configured_gateways(info) else []
-    if requested_settings(info).get("PortBindings") and not info["HostConfig"].get("PortBindings"):
-        lost.append("its published ports")
-    if not lost:
-        return ""
+
+def ports_of(bindings: PortBindings) -> tuple[Port, ...]:
+    """Convert Docker's port bindings. Raises `ValueError` for a malformed one."""
+    return tuple(_port(name, host) for name, hosts in bindings.items() for host in hosts or ())
+
+
+def _port(name: str, host: Mapping[str, str | None]) -> Port:
+    target, _, transport = name.partition("/")
+    first, _, last = (host.get("HostPort") or "0").partition("-")
+    is_range = bool(last and int(first))
+    fields = {
+        "protocol": transport.lower() or "tcp",
+        "target": int(target),
+        "published": 0 if is_range else int(first),
+        "published_range": (int(first), int(last)) if is_range else None,
+        "mode": "host",
+        "host_address": (host.get("HostIp") or "").strip("[]") or None,
+    }
+    try:
+        return convert(fields, Port)
+    except ValidationError as error:
+        raise ValueError(f"the port {name} cannot be published: {error}") from None
+
+
+# Names, and what is lost without an overlay network
+
+
+def _dns_path(record: AttachmentRecord, *, has_overlay: bool) -> DnsPath:
+    if record.gateway:
+        return DnsPath.GATEWAY if has_overlay else DnsPath.FALLBACK
+    return DnsPath.INTERCEPTED if has_overlay else DnsPath.ENGINE
+
+
+def _fallback(record: AttachmentRecord, host: Host) -> Redirect | None:
+    """Choose the first IPv4 server that the container would have had without swarmd."""
+    for server in record.dns_servers or host.engine_servers or host.servers:
+        with suppress(ValueError):
+            if not IPv4Address(server).is_loopback:
+                return Redirect(IPv4Address(record.gateway), IPv4Address(server))
+    return None
+
+
+def losses_of(container: Inspection, record: AttachmentRecord) -> tuple[Loss, ...]:
+    """Return what a container lacks because it has left its last overlay network."""
+    if any(endpoint.is_overlay for endpoint in container.endpoints):
+        return ()
+    withheld = {Loss.DNS: record.gateway, Loss.PORTS: record.port_bindings}
+    return tuple(loss for loss in Loss if withheld[loss])
+
+
+def loss_text(name: str, losses: Sequence[Loss]) -> str:
+    """Return what the user is told about the losses of the container `name`."""
     return (
-        f"{info['Name'][1:]} was created in an overlay network, and without one it lacks "
-        f"{' and '.join(lost)}: connect it to an overlay network, or create it again "
-        "without one"
+        f"{name} was created in an overlay network, and without one it lacks "
+        f"{' and '.join(loss.value for loss in losses)}: connect it to an overlay network, or "
+        "create it again without one"
     )
-
-
-def swarm_targets(name: str, local: Sequence[Json]) -> list[str]:
-    """Return under which names or ids to ask the managers for a network, in this order.
-
-    `local` lists the engine's networks. An exact name wins over any id, and the engine gets `name`
-    if the managers know none of the targets.
-    """
-    for network in local:
-        if name in (network["Name"], network["Id"]):
-            original = original_of(network["Name"])
-            return [original[1]] if original else []
-    originals = filter(None, (original_of(network["Name"]) for network in local))
-    by_prefix = {id for _, id in originals if id.startswith(name) and id != name}
-    return [name, *by_prefix] if len(by_prefix) == 1 and len(name) >= SHORT_ID_LENGTH else [name]
-
-
-def find_copy(info: Json, reference: str) -> str | None:
-    """Return the id of the container's swarm network with this name, or else this id."""
-    copies = copies_of(info)
-    for network_id, (copy, _) in copies.items():
-        if reference in (copy, with_swarm_names(copy), network_id):
-            return network_id
-    if len(reference) < SHORT_ID_LENGTH or reference in (
-        info["NetworkSettings"].get("Networks") or ()
-    ):
-        return None
-    return next((network_id for network_id in copies if network_id.startswith(reference)), None)
-
-
-def requested_settings(info: Json) -> Json:
-    """Return the fields of the HostConfig as the user asked for them."""
-    with suppress(ValueError, TypeError, KeyError):
-        return dict(json.loads(info["Config"]["Labels"][REQUESTED_LABEL]))
-    return dict(info["HostConfig"])
-
-
-def _ports(info: Json, requested: Json) -> Iterator[Port]:
-    bindings = dict(requested.get("PortBindings") or {})
-    if info["HostConfig"].get("PublishAllPorts"):
-        bindings = {name: [{}] for name in info["Config"].get("ExposedPorts") or ()} | bindings
-    for name, found in bindings.items():
-        target, _, transport = name.partition("/")
-        for binding in found or ():
-            address = (binding.get("HostIp") or "").strip("[]") or None
-            first, _, last = (binding.get("HostPort") or "0").partition("-")
-            port = Port(transport or "tcp", int(target), int(first), "host", "", address)
-            if last and port.published:
-                port = replace(port, published=0, published_range=(int(first), int(last)))
-            yield port

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -20,19 +21,23 @@ from swarmd.transport.http.errors import HTTPError
 from swarmd.transport.http.jsonclient import segment
 from swarmd.worker.engine.base import Container, Health, Phase, TaskFailed
 from swarmd.worker.engine.client import EngineConnector
+from swarmd.worker.engine.container import Json
 from swarmd.worker.networks.attachments import ContainerAttacher
-from swarmd.worker.networks.dns import ContainerDns, redirect_script
+from swarmd.worker.networks.containerrules import rules_for
+from swarmd.worker.networks.dns import ContainerDns
 from swarmd.worker.networks.endpoints import Endpoints
 from swarmd.worker.networks.enginenetworks import BrokenContainer, EngineNetworks
+from swarmd.worker.networks.inspection import Inspection, container_of_event, endpoints_of
 from swarmd.worker.networks.networks import (
-    Json,
     LocalEndpoint,
     interface_fault,
     node_endpoints,
+    with_networks,
     with_options,
 )
 from swarmd.worker.networks.overlay import has_overlay, port_status, task_config
-from swarmd.worker.networks.standalone import copies_of
+from swarmd.worker.networks.records import AttachmentRecords
+from swarmd.worker.networks.resolvfiles import ResolvFiles
 
 log = logging.getLogger(__name__)
 
@@ -46,13 +51,17 @@ class TaskNetworks:
     They raise `TaskFailed`, `ValueError` for an unusable network, and the engine's `HTTPError`.
     """
 
-    def __init__(self, engine: EngineConnector, endpoints: Endpoints) -> None:
+    def __init__(self, engine: EngineConnector, endpoints: Endpoints, state_dir: Path) -> None:
         self._engine = engine
         self.endpoints = endpoints
         self.engine_networks = EngineNetworks(engine, endpoints)
         self._broken: dict[str, BrokenContainer] = {}  # by the container's id
-        self.dns = ContainerDns(engine)
-        self.attachments = ContainerAttacher(engine, endpoints, self.engine_networks, self.dns)
+        self.dns = ContainerDns(engine, ResolvFiles(state_dir / "resolv"))
+        records = AttachmentRecords(state_dir / "attachments")
+        self.attachments = ContainerAttacher(
+            engine, endpoints, self.engine_networks, self.dns, records
+        )
+        self._container_ids: dict[str, str] = {}  # of tasks in overlay networks, by the task's id
 
     @asynccontextmanager
     async def prepared(
@@ -63,6 +72,17 @@ class TaskNetworks:
         with self.engine_networks.pinned(endpoints):
             await self.engine_networks.ensure(endpoints)
             yield endpoints
+
+    async def create_request(
+        self, task: api.Task, body: Json, endpoints: Sequence[LocalEndpoint]
+    ) -> Json:
+        """Return `body`, for POST /containers/create, with the `prepared` networks and DNS."""
+        connect_all = (await self._engine.dialect()).creates_with_all_networks
+        body = with_networks(body, endpoints, connect_all=connect_all)
+        if defaults := await self._dns_defaults(task):
+            host = await self.dns.with_resolver(body["HostConfig"], endpoints, defaults, task.id)
+            return body | {"HostConfig": host}
+        return body
 
     async def start(
         self,
@@ -87,29 +107,53 @@ class TaskNetworks:
         swarmd may have ended just after the container's start, so every inspection calls this. A
         failure ends only a task that is starting.
         """
-        if applied := self.endpoints.applied(task.id):
-            self.endpoints.note_exposed(task.id, info)
-            try:
-                await self.dns.redirect(task.id, info, redirect_script(*applied, info))
-            except HTTPError as error:
-                if task.status.state < RUNNING:
-                    raise
-                log.warning("%s", error.message)
+        if not (applied := self.endpoints.applied(task.id)):
+            return
+        container = Inspection.parse(info)
+        self._container_ids[task.id] = container.id
+        self.endpoints.note_exposed(task.id, info)
+        if container.id in self.endpoints.wanted:
+            # `network connect` has added an overlay network, so `attachments` sets the rules.
+            self.dns.forget(task.id)
+            return
+        try:
+            await self.dns.apply(task.id, container, rules_for(applied[0], container), applied)
+        except HTTPError as error:
+            if task.status.state < RUNNING:
+                raise
+            log.warning("%s", error.message)
+
+    def on_event(self, event: Json) -> None:
+        """Note an event of the engine. A task is inspected again when its networks change."""
+        self.attachments.on_event(event)
+        if event.get("Type") == "network":
+            changed = container_of_event(event)
+            for task_id, container_id in self._container_ids.items():
+                if container_id == changed:
+                    self.endpoints.on_change(task_id)
+
+    def forget(self, task_id: str) -> None:
+        """Note that a task or an attachment is being removed."""
+        self.attachments.forget(task_id)
+        self.dns.forget(task_id)
+        self.dns.files.delete(task_id)
+        self._container_ids.pop(task_id, None)
 
     def verify(self, task: api.Task, info: Json) -> None:
         """Raise `TaskFailed` if the container runs without its networks, addresses or MACs."""
         applied = self.endpoints.applied(task.id)
         if max(task.desired_state, task.status.state) > RUNNING or not info["State"].get("Running"):
             return
+        connected = {endpoint.network_id for endpoint in endpoints_of(info)}
         for network in (attachment.network for attachment in task.networks):
-            if not (is_overlay(network) or is_predefined(network) or network.id in copies_of(info)):
+            if not (is_overlay(network) or is_predefined(network) or network.id in connected):
                 name = network.spec.annotations.name
                 raise TaskFailed(f"the container is not connected to the network {name}")
         if applied and (fault := interface_fault(info, applied[1].interfaces)):
             raise TaskFailed(fault)
 
-    async def dns_for_creation(self, task: api.Task) -> ResolvConf | None:
-        """Return `dns` for `with_networks`; None if the container keeps the engine's settings."""
+    async def _dns_defaults(self, task: api.Task) -> ResolvConf | None:
+        """Return the engine's DNS settings; None if the container keeps them unchanged."""
         if not has_overlay(task):
             return None
         networks = (attachment.network for attachment in task.networks)
@@ -165,7 +209,7 @@ class TaskNetworks:
         """Return what an operator should know about the names and ports of containers."""
         plain = (container for container in self._broken.values() if not container.task_id)
         broken = (f"{container.name} must be restarted: {container.reason}" for container in plain)
-        return [self.dns.warning, *self.attachments.warnings.values(), *broken]
+        return [self.dns.warning, *self.attachments.warnings(), *broken]
 
     async def drain(self, task: api.Task) -> None:
         """Take a task out of service, and return when its stop delay is over."""
@@ -204,7 +248,7 @@ class TaskNetworks:
         config = task_config(task, spec, state, container_id)
         if self.endpoints.why_unusable():
             return config
-        dns = await self.dns_for_creation(task)
+        dns = await self._dns_defaults(task)
         if dns is None:
             return replace(config, dns_redirected=True)
         return replace(config, engine_dns_servers=dns.servers)

@@ -298,7 +298,7 @@ async def test_label_of_a_tasks_image_takes_no_attachment_away(tmp_path: Path) -
         attachment = api.Task(id="a1", desired_state=S.RUNNING, networks=[{"network": network}])
         attachment.spec.attachment.container_id = key
         client, sent = EngineConnector(lambda: place.engine.socket), AsyncMock()
-        attacher = TaskNetworks(client, Endpoints.without_service()).attachments
+        attacher = TaskNetworks(client, Endpoints.without_service(), tmp_path).attachments
         async with Tasks() as tasks:
             tasks.spawn(attacher.run(sent), "attacher")
             attacher.inspect(attachment)

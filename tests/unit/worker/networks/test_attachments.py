@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from copy import deepcopy
+from pathlib import Path
 from typing import Any, cast
 from unittest.mock import AsyncMock
 
@@ -19,12 +20,15 @@ from swarmd.cluster.model.networks import (
     engine_name,
 )
 from swarmd.dataplane.protocol import TaskConfig, TaskState
-from swarmd.transport.http.errors import HTTPError, not_found
+from swarmd.transport.http.errors import HTTPError
 from swarmd.worker.networks.attachments import ContainerAttacher
 from swarmd.worker.networks.endpoints import Endpoints
 from swarmd.worker.networks.overlay import VNI_OPTION
+from swarmd.worker.networks.records import AttachmentRecords
 from swarmd.worker.networks.tasknetworks import TaskNetworks
 from tests.harness.virtual import run_virtual
+
+VICTIM = "t" * 25
 
 
 class EngineWithoutNetworks:
@@ -42,16 +46,17 @@ async def call_manager(method: str, request: object) -> api.AttachNetworkRespons
 @pytest.mark.parametrize(
     ("unusable", "cause"), [("apt install conntrack", "apt install conntrack"), ("", "drained")]
 )
-def test_the_error_names_what_keeps_the_node_from_the_network(unusable: str, cause: str) -> None:
+def test_the_error_names_what_keeps_the_node_from_the_network(
+    unusable: str, cause: str, tmp_path: Path
+) -> None:
     async def create() -> None:
         endpoints = Endpoints(cast(Any, None), lambda: unusable)
-        attacher = TaskNetworks(cast(Any, EngineWithoutNetworks()), endpoints).attachments
+        attacher = TaskNetworks(cast(Any, EngineWithoutNetworks()), endpoints, tmp_path).attachments
         async with Tasks() as tasks:
             tasks.spawn(attacher.run(call_manager), "attachments")
             await asyncio.sleep(0)
             with pytest.raises(HTTPError, match=f"attaching to network failed.*{cause}"):
-                async with attacher.creating({"HostConfig": {"NetworkMode": "back"}}):
-                    pass
+                await attacher.create({"HostConfig": {"NetworkMode": "back"}}, "", AsyncMock())
 
     run_virtual(create())
 
@@ -88,7 +93,9 @@ class EngineWithContainer:
         return task
 
 
-def test_the_last_of_two_concurrent_disconnects_frees_the_ports_for_the_engine() -> None:
+def test_the_last_of_two_concurrent_disconnects_frees_the_ports_for_the_engine(
+    tmp_path: Path,
+) -> None:
     """The engine binds the ports while it disconnects the last overlay network."""
     service = AsyncMock(put_task=AsyncMock(side_effect=Unavailable("not running")))
     engine, endpoints = EngineWithContainer(), Endpoints(service, lambda: "")
@@ -100,8 +107,9 @@ def test_the_last_of_two_concurrent_disconnects_frees_the_ports_for_the_engine()
         del engine.networks[name]
 
     async def disconnect_both() -> None:
-        copies = AsyncMock(disconnect=disconnect)
-        attacher = ContainerAttacher(cast(Any, engine), endpoints, copies, AsyncMock())
+        networks = AsyncMock(disconnect=disconnect, unchanging=asyncio.Lock)
+        records = AttachmentRecords(tmp_path)
+        attacher = ContainerAttacher(cast(Any, engine), endpoints, networks, AsyncMock(), records)
         attacher.inspect(engine.join_overlay("front", 1))
         attacher.inspect(engine.join_overlay("back", 2))
         await attacher.settle()
@@ -113,57 +121,34 @@ def test_the_last_of_two_concurrent_disconnects_frees_the_ports_for_the_engine()
 
 
 class EngineWithImpostor(EngineWithContainer):
-    """Also runs c2, which has left its overlay network, and whose label names `victim`."""
-
-    def __init__(self, victim: str) -> None:
-        super().__init__()
-        self.victim = victim
+    """The image of c1 has swarmd's labels, with the id of a task and another port."""
 
     async def get(self, path: str, **query: Any) -> object:
-        labels = {ATTACHMENT_LABEL: self.victim}
-        impostor = {
-            "Id": "c2",
-            "Name": "/impostor",
-            "HostConfig": {"NetworkMode": OVERLAY_PREFIX + "left"},
-        }
+        ports = '{"PortBindings": {"80/tcp": [{"HostPort": "443"}]}}'
+        config = {"Labels": {ATTACHMENT_LABEL: VICTIM, REQUESTED_LABEL: ports}}
         if path == "/containers/json":
-            (wanted,) = query["filters"]["label"]
-            matches = wanted in (ATTACHMENT_LABEL, f"{ATTACHMENT_LABEL}={self.victim}")
-            return [{**impostor, "Labels": labels}] if matches else []
-        if path == "/containers/c2/json":
-            return {**impostor, "Config": {"Labels": labels}, "State": {"Status": "exited"}}
-        if path == "/containers/task1/json":
-            raise not_found("No such container: task1")
-        return await super().get(path, **query)
+            return [{"Id": "c1", **config}]
+        if path == "/images/forged/json":
+            return {"Config": config}
+        found = await super().get(path, **query)
+        return found | {"Config": config, "Image": "forged"} if isinstance(found, dict) else found
 
 
-@pytest.mark.parametrize("victim", ["task1", "c1"])
-def test_a_label_does_not_take_the_endpoint_of_a_task_or_of_another_container(victim: str) -> None:
+def test_the_labels_of_an_image_take_no_endpoint_and_publish_no_port(tmp_path: Path) -> None:
     service = AsyncMock(put_task=AsyncMock(side_effect=Unavailable("not running")))
-    engine, endpoints = EngineWithImpostor(victim), Endpoints(service, lambda: "")
-    call_manager = AsyncMock()
+    engine, endpoints = EngineWithImpostor(), Endpoints(service, lambda: "")
+    task, call_manager = TaskConfig(VICTIM, TaskState.SERVING, "db", (), "db"), AsyncMock()
 
     async def sweep() -> None:
-        await endpoints.update(TaskConfig("task1", TaskState.SERVING, "db", (), service_id="db"))
-        attacher = ContainerAttacher(cast(Any, engine), endpoints, AsyncMock(), AsyncMock())
+        await endpoints.update(task)
+        attacher = TaskNetworks(cast(Any, engine), endpoints, tmp_path).attachments
         attacher.inspect(engine.join_overlay("back", 1))
         async with Tasks() as tasks:
             tasks.spawn(attacher.run(call_manager), "attacher")
             await attacher.sweep()
             await asyncio.sleep(1)
-            with pytest.raises(HTTPError, match="of another container: create it again"):
-                await attacher.connect("back", "c2", {})
 
     run_virtual(sweep())
-    assert endpoints.wanted.keys() == {"task1", "c1"}
+    assert endpoints.wanted[VICTIM] == task
+    assert [port.published for port in endpoints.wanted["c1"].ports] == [8080]
     call_manager.assert_not_called()
-
-
-@pytest.mark.parametrize("label", [ATTACHMENT_LABEL, REQUESTED_LABEL])
-async def test_a_new_container_does_not_inherit_a_label_of_swarmd_from_its_image(
-    label: str,
-) -> None:
-    calls = AsyncMock(get=AsyncMock(return_value={"Config": {"Labels": {label: "forged"}}}))
-    attacher = TaskNetworks(AsyncMock(calls=lambda: calls), Endpoints.without_service()).attachments
-    async with attacher.creating({"Image": "app"}) as request:
-        assert request == {"Image": "app", "Labels": {ATTACHMENT_LABEL: "", REQUESTED_LABEL: ""}}

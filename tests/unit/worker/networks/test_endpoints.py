@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from ipaddress import IPv4Address
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import AsyncMock, Mock
@@ -117,7 +118,7 @@ def test_an_unusable_network_is_named(option: str, value: str) -> None:
 def test_a_container_is_no_router_between_its_networks(host: Any, forwarding: str | None) -> None:
     interface = cast(Any, SimpleNamespace(gateway="10.0.1.1"))
     endpoints = [LocalEndpoint(name, interface=interface) for name in ("front", "back")]
-    sysctls = with_networks({"HostConfig": host}, endpoints, dns=None)["HostConfig"]["Sysctls"]
+    sysctls = with_networks({"HostConfig": host}, endpoints)["HostConfig"]["Sysctls"]
     assert sysctls.get("net.ipv4.ip_forward") == forwarding
 
 
@@ -151,21 +152,21 @@ def test_a_label_or_a_bridge_hides_the_clients_address() -> None:
     ],
 )
 async def test_a_task_serves_only_while_it_is_sound(
-    task: api.Task, seen: Container | None, wanted: list[TaskState]
+    task: api.Task, seen: Container | None, wanted: list[TaskState], tmp_path: Path
 ) -> None:
     async def spec() -> api.ContainerSpec:
         return SPEC
 
     service = FakeService()
     await service.endpoints.require(task_config(task, SPEC, TaskState.PREPARED))
-    networks = TaskNetworks(cast(Any, Mock(calls=lambda: service)), service.endpoints)
+    networks = TaskNetworks(cast(Any, Mock(calls=lambda: service)), service.endpoints, tmp_path)
     networks.dns = Mock(for_creation=AsyncMock(return_value=ResolvConf()))
     await networks.observe(task, spec, seen)
     assert service.states() == wanted
 
 
 @pytest.mark.parametrize("has_network", [True, False])
-def test_a_task_waits_for_its_stop_delay(has_network: bool) -> None:
+def test_a_task_waits_for_its_stop_delay(has_network: bool, tmp_path: Path) -> None:
     async def scenario() -> None:
         service, loop = FakeService(), asyncio.get_running_loop()
         task = a_task() if has_network else api.Task(id="t1")
@@ -174,7 +175,7 @@ def test_a_task_waits_for_its_stop_delay(has_network: bool) -> None:
         if has_network:
             await service.endpoints.update(task_config(task, SPEC, TaskState.SERVING))
         began = loop.time()
-        await TaskNetworks(cast(Any, Mock()), service.endpoints).drain(task)
+        await TaskNetworks(cast(Any, Mock()), service.endpoints, tmp_path).drain(task)
         assert loop.time() - began == pytest.approx(65)
 
     run_virtual(scenario())

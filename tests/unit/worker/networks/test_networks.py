@@ -11,7 +11,8 @@ from swarmd.cluster.model.networks import OVERLAY_PREFIX, engine_name, original_
 from swarmd.dataplane import protocol
 from swarmd.worker.engine.base import TaskFailed
 from swarmd.worker.engine.dialect import Dialect, PodmanDialect
-from swarmd.worker.networks import standalone
+from swarmd.worker.networks import requests
+from swarmd.worker.networks.inspection import Endpoint, Inspection, RunState
 from swarmd.worker.networks.networks import (
     LocalEndpoint,
     interface_fault,
@@ -95,11 +96,11 @@ def test_the_managers_are_asked_for_an_exact_name_first(name: str, targets: list
         {"Name": OVERLAY_PREFIX + engine_name("a", ID), "Id": "db" * 32},
         {"Name": "own", "Id": "cafe" * 16},
     ]
-    assert standalone.swarm_targets(name, local) == targets
+    assert requests.swarm_targets(name, local) == targets
 
 
 def test_a_container_leaves_the_network_of_the_exact_name() -> None:
-    networks = {engine_name("a", ID): {}, engine_name("db", OTHER_ID): {}}
-    info = {"NetworkSettings": {"Networks": networks}}
-    assert standalone.find_copy(info, "db") == OTHER_ID
-    assert standalone.find_copy(info, ID[:12]) == ID
+    a, db = Endpoint(engine_name("a", ID)), Endpoint(engine_name("db", OTHER_ID))
+    container = Inspection("c1", "web", RunState.RUNNING, (a, db))
+    assert requests.find_endpoint(container, "db") == db
+    assert requests.find_endpoint(container, ID[:12]) == a
