@@ -26,6 +26,7 @@ from bench import program
 from bench.dataplane import IDLE, Namespace
 from bench.figures import Figures, Target
 from bench.managers import family_cpu_seconds, pss_bytes
+from swarmd.dataplane.dns.resolvconf import EMBEDDED_RESOLVER, RESOLV_CONF, ResolvConf
 from tests.harness.lab.engines import engine_major
 from tests.harness.lab.lan import wait_until
 from tests.harness.lab.overlay import Lab
@@ -111,7 +112,12 @@ class Swarm:
             raise RuntimeError(f"{command}: {done.stdout[-500:]!r} {done.stderr[-2000:]!r}")
         return took
 
-    def look_up(self, seconds: float) -> tuple[float, int]:
+    def nameserver(self) -> str:
+        """Return the server that the resolv.conf of a task names."""
+        text = self.lab.inside("worker", "web", f"cat {RESOLV_CONF}").stdout
+        return ResolvConf.parse(text).servers[0]
+
+    def look_up(self, server: str, seconds: float) -> tuple[float, int]:
         """Ask for `tasks.web` from a container. Returns responses per second, and lost queries."""
         query = dns.message.make_query("tasks.web", "A").to_wire()
         with Namespace(self.lab, "worker", "web").inside():
@@ -120,7 +126,7 @@ class Swarm:
         begun = last = time.perf_counter()
         with sock, contextlib.suppress(TimeoutError):
             sock.settimeout(2)
-            sock.connect(("127.0.0.11", 53))
+            sock.connect((server, 53))
             while last < begun + seconds or answered < sent:
                 while last < begun + seconds and sent - answered < QUERIES_IN_FLIGHT:
                     sock.send((sent % 65536).to_bytes(2, "big") + query[2:])
@@ -188,12 +194,14 @@ class Run:
 
     def lookups(self) -> None:
         """Measure how many look-ups one container gets answered."""
-        rate = self.figures.of("look-ups of tasks.NAME", "1/s", Target("ratio", ">=", 0.5))
+        usual = self.figures.of("look-ups of tasks.NAME", "1/s", Target("ratio", ">=", 1.5))
+        embedded = self.figures.of(f"look-ups of tasks.NAME at {EMBEDDED_RESOLVER}", "1/s")
         dropped = self.figures.of("look-ups dropped", "", Target("ours", "<=", 0))
         for swarm in self.turns():
-            per_second, lost = swarm.look_up(self.sizes.lookup_seconds)
-            rate.add(swarm.label, per_second)
-            dropped.add(swarm.label, lost)
+            for rate, server in ((usual, swarm.nameserver()), (embedded, str(EMBEDDED_RESOLVER))):
+                per_second, lost = swarm.look_up(server, self.sizes.lookup_seconds)
+                rate.add(swarm.label, per_second)
+                dropped.add(swarm.label, lost)
 
     def logs(self) -> None:
         """Measure `docker service logs` at the manager for a task on the worker."""
