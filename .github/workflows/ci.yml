@@ -56,7 +56,7 @@ jobs:
       - run: >-
           apt-get update -qq && apt-get install -y -qq --no-install-recommends ca-certificates git python3
           aardvark-dns bindfs bzip2 catatonit docker-registry e2fsprogs mmdebstrap netavark pgbouncer podman postgresql
-          qemu-system-x86 systemd-container xz-utils
+          gcc golang-go libc6-dev musl-tools nginx qemu-system-x86 systemd-container xz-utils
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # some tests run earlier commits

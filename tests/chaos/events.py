@@ -210,6 +210,16 @@ def _drain(swarm: Swarm, host: str, option: str) -> None:
     swarm.ctl(f"node drain --timeout 4m --{option} {host}")
 
 
+def _attach(swarm: Swarm, host: str) -> None:
+    """Run a standalone container in a new overlay network."""
+    network = f"visit{next(swarm.numbers)}"
+    swarm.ctl(f"network create --driver overlay --attachable {network}")
+    run = f"docker -H unix:///run/swarmd/swarmd.sock run --rm --network {network} --name {network}"
+    # Only swarmd's resolver knows a name in this form.
+    look_up = f"timeout 60 sh -c 'until nslookup {network}.{network}.; do sleep 1; done'"
+    swarm.run(host, f"{run} postgres:17 {look_up}")
+
+
 def _demote(swarm: Swarm, host: str) -> None:
     if not any(map(swarm.is_manager, _others(host))):
         successor = _others(host)[0]
@@ -329,6 +339,7 @@ EVENTS = {
     "start-move": Event(lambda swarm, target: _move(swarm, target, "--detach"), (_TARGET,)),
     "import": Event(_import, (("whole", "cut"),), is_planned=True),
     "prune-stopped": Event(_prune_stopped),
+    "attach": Event(_attach, (HOST,), is_planned=True),
     "promote": Event(_promote),
     "demote": Event(_demote, (HOST,)),
     "rejoin": Event(_rejoin, (HOST, ("manager", "worker")), is_planned=True),
