@@ -21,6 +21,7 @@ from swarmd.cluster.model.networks import (
     REQUESTED_LABEL,
     is_ingress,
     original_of,
+    with_swarm_names,
 )
 from swarmd.engineapi.convert.common import Json
 
@@ -157,8 +158,11 @@ def show_event(event: Json) -> None:
     actor = event.get("Actor") or {}
     attributes = actor.get("Attributes") or {}
     _hide_labels(attributes)
-    name = attributes.get("name") or ""
-    if event.get("Type") == "network" and (original := original_of(name)):
+    if event.get("Type") != "network":
+        return
+    if "network" in attributes:  # Podman names the network here, and the container in `name`.
+        attributes["network"] = with_swarm_names(attributes["network"])
+    elif original := original_of(name := attributes.get("name") or ""):
         attributes["name"], actor["ID"] = original
         if name.startswith(OVERLAY_PREFIX):
             attributes["type"] = "overlay"

@@ -175,7 +175,9 @@ def _shown(lines: Iterable[bytes], filters: Filters) -> Iterator[bytes]:
         event = json.loads(line)
         show_event(event)
         actor = event.get("Actor") or {}
-        names = (actor.get("ID"), (actor.get("Attributes") or {}).get("name"))
+        attributes = actor.get("Attributes") or {}
+        on_podman = attributes.get("network") if event.get("Type") == "network" else ""
+        names = (actor.get("ID"), on_podman or attributes.get("name"))
         if any(filters.fuzzy("network", name or "") for name in names):
             yield encode_json(event)
 
