@@ -20,8 +20,11 @@ jobs:
       # groups that they may divide, and a process 1 that collects ended processes.
       options: --privileged --volume /tmp --cgroupns host --init
     steps:
-      - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends ca-certificates git python3
+      - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends bzip2 ca-certificates git python3
       - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2 # for Traefik, which Debian lacks
+        with:
+          init-shell: none
       - run: git config --global --add safe.directory "$PWD" && .ci/run
 
   package:
@@ -48,7 +51,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [nightly-simulations, nightly-labs, nightly-suites]
+        target: [nightly-simulations, nightly-labs, nightly-suites, chaos]
     container:
       image: debian:12
       options: --privileged --volume /tmp --cgroupns host --init
@@ -63,5 +66,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # for Traefik, which Debian lacks
         with:
           init-shell: none
-      - run: micromamba create -y -q -p "$PWD/.run/traefik" -c conda-forge traefik
-      - run: git config --global --add safe.directory "$PWD" && PATH="$PATH:$PWD/.run/traefik/bin" .ci/run ${{ matrix.target }}
+      - run: git config --global --add safe.directory "$PWD" && .ci/run ${{ matrix.target }}
