@@ -25,7 +25,7 @@ from dns.rdatatype import RdataType
 from dns.rdtypes.ANY.PTR import PTR
 from msgspec import Struct
 
-from swarmd.base.entropy import Entropy, pick
+from swarmd.base.entropy import Entropy
 from swarmd.cluster.model.networks import with_swarm_names
 from swarmd.dataplane.dns.resolvconf import SEARCH_DOMAIN, ResolvConf
 from swarmd.dataplane.protocol import RETURN_PORTS, NamedService, TaskConfig
@@ -110,7 +110,9 @@ class LocalResponse(Struct, frozen=True):
 
     def encode(self, query: bytes, entropy: Entropy) -> bytes:
         """Return the message for `query`. Clients take the first address, so the order varies."""
-        records = pick(entropy, self.records, self.count)
+        # A rotation is as fair to each address as a shuffle, and much cheaper.
+        first = int(entropy.uniform(0, len(self.records)))
+        records = (self.records[first:] + self.records[:first])[: self.count]
         return b"".join((query[:2], self.head[2:], *records, self.tail))
 
 

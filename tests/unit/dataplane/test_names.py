@@ -174,7 +174,8 @@ def test_a_long_response_holds_what_fits(payload: int | None, tcp: bool, count: 
     zones = {FRONT.id: Zone(records.own_records(NODE, many)[FRONT.id])}
     query = dns.message.make_query("big", "A", payload=payload).to_wire()
     result = names.respond(query, names.scope_of(BOX), zones, tcp=tcp)
-    first, second = (result.encode(query, ENTROPY) for _ in range(2))
+    entropy = SeededEntropy(1)
+    first, second = (result.encode(query, entropy) for _ in range(2))
     response = dns.message.from_wire(first)
     assert len(response.answer[0]) == count
     assert bool(response.flags & dns.flags.TC) == (count < 200)
