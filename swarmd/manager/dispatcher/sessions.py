@@ -47,6 +47,7 @@ class Record(Struct):
     registered: float  # monotonic seconds of the last admitted registration
     attempts: int = 0
     disconnect: bool = False  # the node is to be disconnected
+    postponed: bool = False  # by `NodeTable.excuse`, since the last heartbeat
     expires_not_before: float = float("-inf")  # monotonic seconds; set by `expect_restart`
 
 
@@ -158,7 +159,8 @@ class NodeTable:
         """
         record = self._records.get(node_id)
         if record is None or not session_id or record.session_id != session_id:
-            self.check(node_id, session_id)
+            record = self.check(node_id, session_id)
+        record.postponed = False
         period = self.choose_period()
         self._expect_by(node_id, now + period * GRACE_PERIODS)
         return period
@@ -173,7 +175,10 @@ class NodeTable:
         for node_id in expired:
             self._down.disarm(node_id)
             self._records.setdefault(node_id, Record(session_id="", registered=float("-inf")))
-        for node_id in self._records:
+        for node_id, record in self._records.items():
+            if record.postponed:  # or else other nodes' excuses could keep a dead node ready
+                continue
+            record.postponed = True
             later = now + self.choose_period() * GRACE_PERIODS_UNKNOWN
             self._expect_by(node_id, max(later, self._expiry.at(node_id) or now))
 

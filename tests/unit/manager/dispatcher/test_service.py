@@ -620,6 +620,18 @@ async def test_silence_without_a_quorum_is_excused_once(world: World) -> None:
         await stream.aclose()
 
 
+async def test_excuses_of_another_node_do_not_keep_a_dead_node_ready(world: World) -> None:
+    async with world.leading():
+        stream, _ = await world.register()
+        world.committer.before = lambda: world.clock.advance(3)
+        for _ in range(8):
+            flapping, _ = await world.register("b")
+            await world.pass_seconds(17)
+            await flapping.aclose()
+        assert world.node("a").status.state == N.DOWN
+        await stream.aclose()
+
+
 async def test_many_silent_nodes_go_down_in_few_writes(world: World) -> None:
     world.put(*[a_node(f"n{i:04}") for i in range(BATCH_OBJECTS_MAX + 100)])
     async with world.leading():
