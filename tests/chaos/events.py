@@ -154,7 +154,7 @@ def _roll_back(swarm: Swarm) -> None:
 
 
 def _edit(swarm: Swarm, service: str) -> None:
-    swarm.ctl(f"service update --detach --env-add EDIT={next(swarm.numbers)} shop_{service}")
+    swarm.ctl(f"service update --detach --env-add EDIT={next(swarm.numbers)} {service}")
 
 
 def _remove_old_copy(swarm: Swarm, host: str) -> None:
@@ -331,7 +331,7 @@ EVENTS = {
     "bad-release": Event(_bad_release),
     "cancel-release": Event(_cancel_release, (("good", "bad"), ("INT", "KILL"), SECONDS[:5])),
     "rollback": Event(_roll_back),
-    "edit": Event(_edit, (("web", "db"),)),
+    "edit": Event(_edit, (("shop_web", "shop_db"),)),
     "scale": _swarmctl("service scale --detach shop_web={}", ("1", "2", "4")),
     "migrate": _swarmctl("service run shop_migrate"),
     "drain": Event(_drain, (HOST, ("move-volumes", "leave-waiting"))),

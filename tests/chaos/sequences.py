@@ -24,7 +24,7 @@ def draw(seed: int, count: int, names: Sequence[str]) -> list[str]:
 
 
 def usage(name: str) -> str:
-    """Return an event with its possible values, as in `edit:web|db`."""
+    """Return an event with its possible values, as in `move:first|last`."""
     return ":".join([name, *map("|".join, EVENTS[name].choices)])
 
 
