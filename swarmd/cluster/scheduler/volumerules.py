@@ -43,6 +43,8 @@ def requirement_of(
     sources, name = bound_sources(bindings, service, spec, slot), service.spec.annotations.name
     if not sources or any(bindings.get(source).node_of(name) for source in sources):
         return result
+    if result and len(result.nodes) <= 1:  # No choice is left, and asking all companions is slow.
+        return result
     # New data is put where the services that share it can run too, as far as that is possible.
     possible = bindings.allowed_nodes(service)
     for wish in _wishes_of_companions(bindings, service, sources):

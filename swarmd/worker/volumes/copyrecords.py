@@ -70,6 +70,11 @@ def refusal(saved: Saved, task: api.Task, source: str, *, exists: bool) -> str:
             if claim
             else "a constraint can keep this service on the node that has it"
         )
+        if not claim and not task.slot and record.state is RecordState.MOVED:  # a global service
+            advice += (
+                ". To run it here with an empty volume, check that the current copy has the data, "
+                f"and then run `swarmctl volume rm {source} --node {task.node_id}`"
+            )
         return (
             f"volume {source} on this node {fault}. `swarmctl volume ls` shows the current copy, "
             f"and {advice}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -14,8 +15,10 @@ from swarmd.cluster.controllers.volumes import volumes
 from swarmd.cluster.controllers.volumes.notices import notices
 from swarmd.cluster.model.copies import CopyRecord, PathKind, RecordState, Report
 from swarmd.cluster.model.volumes import BINDINGS, Binding, CopyState, binding_key
+from swarmd.cluster.scheduler import pathrules
 from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.scheduler.handover import handover_wait
+from swarmd.worker.volumes.copyrecords import Saved, refusal
 from tests.harness.services.layouts import tasks_on
 from tests.unit.cluster.scheduler.test_bindings import Swarm, service, with_db_on_c
 
@@ -258,3 +261,26 @@ def test_deploy_warns_of_either_start_first(setting: str, is_directory: bool) ->
     db = mounting(service("db")) if is_directory else service("db", "data")
     getattr(db.spec, setting).order = api.UpdateConfig.UpdateOrder.START_FIRST
     assert f"use the {setting} order stop-first" in warnings(with_paths("mmm"), db)
+
+
+@pytest.mark.parametrize("kinds", ["ddd", "mmm"])
+def test_work_to_join_a_bound_directory_does_not_grow_with_its_users(kinds: str) -> None:
+    counts = []
+    for users in (2, 6):
+        swarm = with_paths(kinds)
+        swarm.deploy(*(mounting(service(f"x{number}")) for number in range(users)))
+        with patch.object(pathrules, "requirement", wraps=pathrules.requirement) as rule:
+            assert swarm.deploy(mounting(service("y"))) == "a"
+        counts.append(rule.call_count)
+    assert counts[0] == counts[1]
+
+
+@pytest.mark.parametrize("state", [RecordState.MOVED, RecordState.RECEIVED])
+def test_global_task_learns_how_to_run_on_the_node_that_a_volume_has_left(
+    state: RecordState,
+) -> None:
+    saved, task = Saved({"data": CopyRecord("id", 6, state)}), api.Task(node_id="c")
+    reason = refusal(saved, task, "data", exists=True)
+    assert reason and ("volume rm data --node c`" in reason) == (state is RecordState.MOVED)
+    assert not refusal(saved, task, "data", exists=False)
+    assert "volume rm" not in refusal(saved, api.Task(slot=1), "data", exists=True)
