@@ -134,6 +134,7 @@ class Bindings(Reports):
                 is_local = not self.nodes_with(source, PathKind.FILE, PathKind.SHARED)
                 is_data = is_local and any(mounts.writes(user, source) for user in users)
                 users = users if is_data and not is_common else []
+                queue += self._nested_paths(source, set(map(_stack, users)) - {""})
             found[source] = users
             for user in (user for user in users if user.id not in seen):
                 seen.add(user.id)
@@ -365,6 +366,15 @@ class Bindings(Reports):
             common = [n for n in mounts.scaled_out_volumes(service, spec) if n not in shared]
             self._volumes[key] = own, common, (service, spec)
         return self._volumes[key][:2]
+
+    def _nested_paths(self, path: str, stacks: set[str]) -> list[str]:
+        """Return the host paths above and below `path` that services of some `stacks` mount."""
+        return [
+            other
+            for other, users in (self._users.items() if stacks else ())
+            if (other.startswith(f"{path}/") or path.startswith(f"{other}/"))
+            and not stacks.isdisjoint(map(_stack, users))
+        ]
 
     def _sources_of(self, service: api.Service) -> list[str]:
         own, common = self._volumes_in(service, service.spec.task, 0)

@@ -263,7 +263,7 @@ def test_deploy_warns_of_either_start_first(setting: str, is_directory: bool) ->
     assert f"use the {setting} order stop-first" in warnings(with_paths("mmm"), db)
 
 
-@pytest.mark.parametrize("kinds", ["ddd", "mmm"])
+@pytest.mark.parametrize("kinds", ["ddd", "wmm"])
 def test_work_to_join_a_bound_directory_does_not_grow_with_its_users(kinds: str) -> None:
     counts = []
     for users in (2, 6):
@@ -284,3 +284,24 @@ def test_global_task_learns_how_to_run_on_the_node_that_a_volume_has_left(
     assert reason and ("volume rm data --node c`" in reason) == (state is RecordState.MOVED)
     assert not refusal(saved, task, "data", exists=False)
     assert "volume rm" not in refusal(saved, api.Task(slot=1), "data", exists=True)
+
+
+@pytest.mark.parametrize(
+    ("paths", "stacks", "places"),
+    [
+        ((PATH, f"{PATH}/up"), "ss", "aa"),
+        ((f"{PATH}/up", PATH), "ss", "aa"),
+        ((PATH, f"{PATH}2"), "ss", "ab"),
+        ((PATH, f"{PATH}/up"), "st", "ab"),
+    ],
+)
+def test_writers_of_nested_directories_in_a_stack_start_together(
+    paths: tuple[str, str], stacks: str, places: str
+) -> None:
+    swarm, services = Swarm(), []
+    for node in "abc":
+        swarm.report(node, json.dumps({"paths": dict.fromkeys(paths, "missing")}), REPORT_LABEL)
+    for name, path, stack in zip("xy", paths, stacks, strict=True):
+        services.append(mounting(service(name), path=path))
+        services[-1].spec.annotations.labels[NAMESPACE_LABEL] = stack
+    assert swarm.deploy(*services) == places
