@@ -18,7 +18,7 @@ from swarmd.base import logs
 from swarmd.base.aio import Tasks
 from swarmd.base.version import version_line
 from swarmd.dataplane import privileges, protocol
-from swarmd.dataplane.kernel.firewall import FirewalldHelper, HostFirewall
+from swarmd.dataplane.kernel.firewall import HostFirewall, RootHelper
 from swarmd.dataplane.kernel.namespaces import KernelError, NetworkNamespace
 from swarmd.dataplane.plan.layout import Layout
 from swarmd.dataplane.requirements import missing_requirements
@@ -54,7 +54,7 @@ def main(run_dir: Path, namespace: str | None, log_level: str, log_format: str) 
         raise click.ClickException("; ".join(missing))
     try:
         layout = Layout.of(str(run_dir))
-        helper = FirewalldHelper(layout.uplink)
+        helper = RootHelper(layout.uplink)
         listener = _claim(run_dir)
         if listener is None:
             log.info("a network service already runs for %s", run_dir)

@@ -87,7 +87,7 @@ class NetworkService:
         self._kernel = Kernel(layout, host, router, firewall)
         self._ports = PortPublisher()
         self._absences = Absences()
-        self._resets = ConnectionResets(router)
+        self._resets = ConnectionResets(router, firewall.helper)
         self._egress = EgressCheck(host, router)
         self._wanted = KernelState()
         self._planned_for: tuple[object, ...] = ()  # the arguments of `plan`; never mutated

@@ -11,7 +11,9 @@ import asyncio
 import os
 import re
 import subprocess
+import threading
 from collections.abc import Sequence
+from itertools import takewhile
 
 from swarmd.base.programs import find_program
 from swarmd.dataplane.kernel.namespaces import KernelError, NetworkNamespace
@@ -21,7 +23,8 @@ RETRY_SECONDS = 30.0
 _CATCH_ALL = re.compile(r"-A FORWARD -j (DROP|REJECT|ufw-)")
 # Reads "bind" or "unbind" from each line, and responds with a line: empty, or the error. The
 # binding is also permanent, because a reload or restart of firewalld forgets all others.
-_FIREWALLD_SCRIPT = """
+# The response to "sockets" is the TCP tables, and "end". Each namespace's table has its own inode.
+_HELPER_SCRIPT = """
 interface=$1
 run() { timeout 30 firewall-cmd "$@"; }
 bind() {
@@ -40,26 +43,35 @@ unbind() {
     esac
   fi && run --remove-interface="$interface"
 }
+sockets() (
+  set +f
+  echo /proc/[0-9]*/net/tcp /proc/[0-9]*/net/tcp6 | xargs stat -c '%i %n' | sort -n |
+    while read -r inode path; do
+      [ "$inode" = "$seen" ] || { cat "$path" && seen=$inode; }
+    done
+)
 while read -r request; do
+  if [ "$request" = sockets ]; then sockets 2>/dev/null </dev/null; echo; echo end; continue; fi
   case $request in bind) action=bind ;; *) action=unbind ;; esac
   if output=$($action 2>&1 </dev/null); then echo; else echo "failed:" $output; fi
 done
 """
 
 
-class FirewalldHelper:
+class RootHelper:
     """A shell that keeps root privileges, which firewalld requires. It ends with this process.
 
-    It can only bind one interface to a zone and unbind it, and takes no data from its caller.
+    It can only bind one interface to a zone, unbind it, and list TCP sockets, whose processes
+    ProtectProc hides from other users. It takes no data from its caller.
     """
 
     def __init__(self, interface: str) -> None:
         """Start the shell. This must happen before the process drops its root privileges."""
+        self._lock = threading.Lock()
         self._process = subprocess.Popen(
-            ["/bin/sh", "-fc", _FIREWALLD_SCRIPT, "firewalld-helper", interface],
+            ["/bin/sh", "-fc", _HELPER_SCRIPT, "firewalld-helper", interface],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            bufsize=0,
             cwd="/",
             env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
         )
@@ -67,20 +79,31 @@ class FirewalldHelper:
     def set_bound(self, bound: bool) -> str:
         """Bind or unbind the interface. Blocks for some seconds; returns the error, or ""."""
         assert self._process.stdin is not None and self._process.stdout is not None
-        try:
-            self._process.stdin.write(b"bind\n" if bound else b"unbind\n")
-        except OSError:
-            return "cannot be run: restart the network service"
-        return self._process.stdout.readline().decode(errors="replace").strip()[:300]
+        with self._lock:
+            try:
+                os.write(self._process.stdin.fileno(), b"bind\n" if bound else b"unbind\n")
+            except OSError:
+                return "cannot be run: restart the network service"
+            return self._process.stdout.readline().decode(errors="replace").strip()[:300]
+
+    def socket_tables(self) -> str:
+        """Return /proc/net/tcp and tcp6 of all network namespaces that have a process.
+
+        Blocks. Raises `OSError` if the shell has ended.
+        """
+        assert self._process.stdin is not None and self._process.stdout is not None
+        with self._lock:
+            os.write(self._process.stdin.fileno(), b"sockets\n")
+            return b"".join(takewhile(lambda line: line != b"end\n", self._process.stdout)).decode()
 
 
 class HostFirewall:
     """Keeps the host's other firewalls open for the uplink. `problems` tells where that fails."""
 
-    def __init__(self, host: NetworkNamespace, uplink: str, helper: FirewalldHelper) -> None:
+    def __init__(self, host: NetworkNamespace, uplink: str, helper: RootHelper) -> None:
         self._host = host
         self._uplink = uplink
-        self._helper = helper
+        self.helper = helper
         self._iptables_problem = self._firewalld_problem = ""
         self._retry_at = 0.0
 
@@ -128,7 +151,7 @@ class HostFirewall:
         now = asyncio.get_running_loop().time
         if allowed and now() < self._retry_at:
             return 0
-        error = await self._host.call(lambda: self._helper.set_bound(allowed))
+        error = await self._host.call(lambda: self.helper.set_bound(allowed))
         self._retry_at = now() + RETRY_SECONDS if error else 0.0
         if error and allowed:
             self._firewalld_problem = (

@@ -12,17 +12,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import socket
 from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
 from itertools import islice
-from pathlib import Path
 
 from msgspec.structs import replace
 
+from swarmd.dataplane.kernel.firewall import RootHelper
 from swarmd.dataplane.kernel.namespaces import KernelError, NetworkNamespace
 from swarmd.dataplane.plan import listings
 from swarmd.dataplane.plan.absences import Outcome
@@ -51,7 +50,8 @@ class ConnectionResets:
     `run` it as a task.
     """
 
-    def __init__(self, router: NetworkNamespace) -> None:
+    def __init__(self, router: NetworkNamespace, helper: RootHelper) -> None:
+        self._helper = helper
         self._router = router
         self._overlays: Sequence[Overlay] = ()
         self._due: _Groups = {}
@@ -100,9 +100,8 @@ class ConnectionResets:
             self._probes_left = {ip: left - 1 for ip, left in doubtful.items() if left > 1}
             if not self._probes_left:
                 self._has_probes.clear()
-            ends = [
-                end for end in await asyncio.to_thread(_sockets) if end.peer_address in doubtful
-            ]
+            sockets = await asyncio.to_thread(self._sockets)
+            ends = [end for end in sockets if end.peer_address in doubtful]
             marks = self._entry_marks(map(IPv4Address, doubtful))
             for connection in await self._connections():
                 is_doubtful = connection.mark in marks or not doubtful.keys().isdisjoint(
@@ -112,6 +111,14 @@ class ConnectionResets:
                     ends += [connection.client, connection.server]
             await self._probe_local(ends)
             await asyncio.sleep(PROBE_INTERVAL_SECONDS)
+
+    def _sockets(self) -> list[TcpEnd]:
+        """Packets between a container and another host bypass the router, and so its conntrack."""
+        try:
+            return listings.parse_sockets(self._helper.socket_tables())
+        except OSError as error:
+            log.warning("cannot list connections (%s): restart the network service", error)
+            return []
 
     def _entry_marks(self, addresses: Iterable[IPv4Address]) -> set[int]:
         ingress = [overlay.network for overlay in self._overlays if overlay.network.ingress]
@@ -157,23 +164,6 @@ def _client_selector(connection: Connection, gone: Container[str]) -> tuple[str,
     if client.address not in gone or connection.mark or IPv4Address(client.peer_address) in UPLINKS:
         return ()
     return "--orig-src", client.address, "--orig-dst", client.peer_address
-
-
-def _sockets() -> list[TcpEnd]:
-    """Return the open connections of all network namespaces that have a process.
-
-    Packets between a container and another host bypass the router, so conntrack does not know
-    those connections. Every user may read these files.
-    """
-    found, seen = [], set()
-    for process in filter(str.isdecimal, os.listdir("/proc")):
-        for name in ("tcp", "tcp6"):
-            path = Path("/proc", process, "net", name)
-            with suppress(OSError):  # the process has ended
-                if (inode := path.stat().st_ino) not in seen:  # one for each namespace
-                    found += listings.parse_sockets(path.read_text())
-                    seen.add(inode)
-    return found
 
 
 def _send_syns(ends: Iterable[TcpEnd]) -> None:
