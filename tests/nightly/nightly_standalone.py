@@ -344,3 +344,19 @@ def test_a_container_starts_on_a_node_that_takes_no_tasks(lab: Lab, availability
         docker("node", "update", "--availability=active", "m")
         docker("rm", "--force", "visitor")
         docker("service", "rm", name)
+
+
+@pytest.mark.parametrize(("mode", "port"), [("ingress", 8091), ("host", 8092)])
+def test_a_task_keeps_its_port_when_it_is_connected_to_a_bridge(
+    lab: Lab, mode: str, port: int
+) -> None:
+    name, docker = f"bridged-{mode}", lab.manager.docker
+    publish = f"--publish=mode={mode},published={port},target=80"
+    lab.service(name, "--network=back", "--constraint=node.hostname==m", publish)
+    lab.wait_running(name)
+    client = lab.lan.host("outside")
+    fetch = ["timeout", "3", "busybox", "wget", "-qO-", f"http://{lab.manager.ip}:{port}"]
+    for action in ("connect", "disconnect"):
+        docker("network", action, "own", lab.container("m", name))
+        wait_until(f"it responds after {action}", lambda: client.run(fetch, check=False).stdout)
+    docker("service", "rm", name)

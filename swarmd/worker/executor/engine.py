@@ -179,7 +179,7 @@ class EngineExecutor:
                 elif wanted and not seen.exit_code:
                     seen = replace(seen, stopped=await self._was_stopped(info))
                 self._networks.verify(task, info)
-            seen = await self._networks.observe(task, partial(self._spec, task), seen)
+            seen = await self._networks.observe(task, partial(self._spec, task), seen, info)
             if info is not None and wanted:
                 await self._networks.redirect(task, info)
             return seen

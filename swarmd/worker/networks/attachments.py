@@ -83,9 +83,9 @@ class ContainerAttacher:
         return self._assignments.call_manager is not None
 
     def warnings(self) -> list[str]:
-        """Return what containers have lost with their last overlay network."""
+        """Return a text for each container that has lost its address, DNS server or ports."""
         latest = self._reconciler.latest.values()
-        return [standalone.loss_text(name, plan.losses) for name, plan in latest if plan.losses]
+        return [text for name, plan in latest for text in standalone.warnings_of(name, plan)]
 
     # Requests
 

@@ -25,6 +25,7 @@ from swarmd.dataplane.protocol import (
     TaskConfig,
     TaskState,
 )
+from swarmd.worker.networks.inspection import Inspection
 
 VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 MTU_OPTION = "com.docker.network.driver.mtu"
@@ -103,11 +104,12 @@ def task_attachment(
 
 
 def task_config(
-    task: api.Task, spec: api.ContainerSpec, state: TaskState, container_id: str = ""
+    task: api.Task, spec: api.ContainerSpec, state: TaskState, container: Inspection | None = None
 ) -> TaskConfig:
     """Return a task that has an overlay network; `spec` is its spec with expanded templates.
 
     Host-mode ports are left out until the task starts: its predecessor may still have them.
+    `container` is given once it runs, since `network connect` may add a network to it.
     """
     overlays = [attachment for attachment in task.networks if is_overlay(attachment.network)]
     started = task.status.state >= api.TaskState.STARTING
@@ -117,7 +119,11 @@ def task_config(
     # Such a task is rejected, unless an earlier version has already started it.
     ports = () if task_ports_problem(task) else task.endpoint.ports
     wants_address = label.lower() not in ("false", "0")
-    only_overlays = len(overlays) == len(task.networks)
+    container_id, endpoints = (container.id, container.endpoints) if container else ("", ())
+    # Any other network may take the default route, and with it the replies to a port's clients.
+    only_overlays = len(overlays) == len(task.networks) and all(
+        endpoint.is_overlay for endpoint in endpoints
+    )
     has_host_port = any(port.publish_mode == _HOST for port in ports)
     return TaskConfig(
         id=task.id,

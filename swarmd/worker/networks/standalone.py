@@ -97,6 +97,8 @@ class Plan(Struct, frozen=True):
     losses: tuple[Loss, ...] = ()
     # The engine has tried to restart it before the devices of its networks existed.
     needs_start: bool = False
+    # It runs with an address that the managers no longer hold for it, as after a restore.
+    lacks_attachment: bool = False
 
 
 def plan(
@@ -141,7 +143,15 @@ def plan(
     losses = () if container.state is RunState.CREATED else losses_of(container, record)
     has_failed = container.failed_on_network and not container.is_started
     needs_start = bool(kept) and has_failed and container.has_restart_policy
-    return Plan(kept, config, publisher, dns, rules, losses, needs_start)
+    lacks_attachment = (
+        container.state is RunState.RUNNING
+        and not container.is_task
+        and any(
+            endpoint.is_overlay and endpoint.network_id not in overlays
+            for endpoint in container.endpoints
+        )
+    )
+    return Plan(kept, config, publisher, dns, rules, losses, needs_start, lacks_attachment)
 
 
 # Networks
@@ -288,6 +298,14 @@ def losses_of(container: Inspection, record: AttachmentRecord) -> tuple[Loss, ..
         return ()
     withheld = {Loss.DNS: record.gateway, Loss.PORTS: record.port_bindings}
     return tuple(loss for loss in Loss if withheld[loss])
+
+
+def warnings_of(name: str, found: Plan) -> Iterator[str]:
+    """Yield what an operator must do for the container `name`, which has this plan."""
+    if found.losses:
+        yield loss_text(name, found.losses)
+    if found.lacks_attachment:
+        yield f"{name} must be restarted: the swarm no longer has its address in an overlay network"
 
 
 def loss_text(name: str, losses: Sequence[Loss]) -> str:

@@ -168,8 +168,12 @@ class TaskNetworks:
         task: api.Task,
         spec: Callable[[], Awaitable[api.ContainerSpec]],
         seen: Container | None,
+        info: Json | None,
     ) -> Container | None:
-        """Publish or release a task as its container is now. Returns `seen` with its host ports."""
+        """Publish or release a task as its container is now. Returns `seen` with its host ports.
+
+        `info` is the inspection from which `seen` was read.
+        """
         if not has_overlay(task):
             return seen
         ending = task.desired_state > RUNNING or task.status.state > RUNNING
@@ -183,7 +187,7 @@ class TaskNetworks:
         draining = known is not None and known.state is TaskState.DRAINING
         if not (ending or draining or seen.health is Health.UNHEALTHY):
             state = TaskState.PREPARED if seen.health is Health.PENDING else TaskState.SERVING
-            await self.endpoints.update(await self._config(task, await spec(), state, seen.id))
+            await self.endpoints.update(await self._config(task, await spec(), state, info))
         return replace(seen, ports=port_status(self.endpoints.host_ports(task.id)))
 
     async def watch_parents(self, parents: Callable[[], frozenset[str] | None]) -> None:
@@ -243,9 +247,9 @@ class TaskNetworks:
         return [with_options(endpoint, task, dialect) for endpoint in found]
 
     async def _config(
-        self, task: api.Task, spec: api.ContainerSpec, state: TaskState, container_id: str = ""
+        self, task: api.Task, spec: api.ContainerSpec, state: TaskState, info: Json | None = None
     ) -> TaskConfig:
-        config = task_config(task, spec, state, container_id)
+        config = task_config(task, spec, state, Inspection.parse(info) if info else None)
         if self.endpoints.why_unusable():
             return config
         dns = await self._dns_defaults(task)

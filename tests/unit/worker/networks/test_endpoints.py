@@ -161,7 +161,7 @@ async def test_a_task_serves_only_while_it_is_sound(
     await service.endpoints.require(task_config(task, SPEC, TaskState.PREPARED))
     networks = TaskNetworks(cast(Any, Mock(calls=lambda: service)), service.endpoints, tmp_path)
     networks.dns = Mock(for_creation=AsyncMock(return_value=ResolvConf()))
-    await networks.observe(task, spec, seen)
+    await networks.observe(task, spec, seen, None)
     assert service.states() == wanted
 
 

@@ -24,6 +24,7 @@ from swarmd.worker.networks.standalone import (
     Publisher,
     plan,
     ports_of,
+    warnings_of,
 )
 
 # The third byte of each network's subnet. `bridge` is the engine's own, the others the swarm's.
@@ -128,6 +129,7 @@ def test_each_combination(networks: str, ports: str, state: str) -> None:
         found = plan(container(networks, ports, state), record, held, HOST, change)
         assert list(found.kept) == ([] if state == "exited" else held)
         assert found.publisher is publisher
+        assert not found.lacks_attachment
         assert found.dns is DNS_PATHS[bool(gateway), has_address]
         assert found.rules.interceptor == (GATEWAY if found.dns is DnsPath.INTERCEPTED else None)
         assert (found.rules.fallback == (GATEWAY, OUTSIDE)) == (found.dns is DnsPath.FALLBACK)
@@ -207,3 +209,11 @@ def test_rules_lead_past_a_former_gateway_and_to_other_subnets() -> None:
 def test_a_malformed_port_is_refused(name: str, port: str) -> None:
     with pytest.raises(ValueError, match=name):
         ports_of({name: [{"HostPort": port}]})
+
+
+@pytest.mark.parametrize("held", ["", "front"])
+@pytest.mark.parametrize("state", STATES)
+def test_a_running_container_without_its_attachment_is_reported(state: str, held: str) -> None:
+    found = plan(container("front back", state=state), UNCHANGED, attachments(held), HOST)
+    is_reported = any("web must be restarted" in text for text in warnings_of("web", found))
+    assert is_reported == (state in ("running", "paused"))
