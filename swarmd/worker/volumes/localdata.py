@@ -62,6 +62,7 @@ class LocalData:
         self._holder = HelperContainer(engine, HOLDER_NAME)
         self._listed: dict[str, Json] | None = None  # the engine's named volumes
         self._anonymous: dict[str, list[str]] = {}
+        self._has_generic_resources = False
 
     async def run(self, redescribe: Callable[[], None]) -> None:
         """Keep the report up to date until cancelled, and call `redescribe` when it changes."""
@@ -83,7 +84,9 @@ class LocalData:
                 self._paths.keep_only(paths)
                 await self._paths.survey(paths, urgent)
                 await self.records.note_mount_points(dict(self._paths.mount_points))
-            if labels != (labels := self._labels()):
+            # A Docker Engine leader rejects tasks with generic resources when their node's
+            # description changes. Such a node leaves changes to the agent's periodic report.
+            if labels != (labels := self._labels()) and not self._has_generic_resources:
                 redescribe()
             await until(changed, SURVEY_SECONDS if paths else THOROUGH_SECONDS)
 
@@ -100,6 +103,7 @@ class LocalData:
 
         The label of local volumes is empty if there are none, and missing if they are unknown.
         """
+        self._has_generic_resources = bool(description.resources.generic)
         await self._list()
         description.engine.labels.update(self._labels())
 
